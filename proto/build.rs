@@ -64,6 +64,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".pando.mds.v1.InodeRecord.lost_parts")
         .boxed(".pando.mds.v1.InodeRecord.object_history")
         .boxed(".pando.mds.v1.InodeRecord.clone_state")
+        .boxed(".pando.mds.v1.InodeRecord.replaced")
         .btree_map(".pando.mon.v1.Snapshots.schedules")
         .btree_map(".pando.mon.v1.Snapshots.schedule_states")
         .btree_map(".pando.mds.v1.HoldingsRecord.by_snapshot")

@@ -4,18 +4,21 @@
 //! |---|---|
 //! | `cutter` | the coordinator of a cut, and the wait for all subtrees |
 //! | `changer` | requests that make, remove or schedule snapshots |
+//! | `clearing` | the renames that empty a replaced directory |
 //! | `indexes` | the reads of indexes, and the requests for new ones |
 //! | `reader` | the reads of snapshots, which the core decides |
 //! | `unshare` | the copy of shared objects |
 
 mod changer;
+mod clearing;
 mod cutter;
 pub(crate) mod holdings;
 mod indexes;
 mod reader;
 mod unshare;
 
-pub(crate) use self::changer::{Changer, add_states, check_change, info_of};
+pub(crate) use self::changer::{BeforeReplacement, Changer, add_states, check_change, info_of};
+pub(crate) use self::clearing::clear;
 pub(crate) use self::cutter::{Cutter, DOWNGRADE_TIME, HOLD_TIME};
 pub(crate) use self::indexes::{Indexes, check_progress};
 pub(crate) use self::reader::Reader;

@@ -60,6 +60,7 @@ mod quotas;
 mod raise_routes;
 mod reclaims;
 mod relief;
+mod replacements;
 mod replies;
 mod resolve_directory;
 mod routes;

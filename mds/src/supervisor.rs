@@ -81,7 +81,7 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: Ra
         clock: Arc::clone(&registry.clock),
         lease: Arc::clone(&deps.lease),
         maps: deps.map.clone(),
-        indexes: crate::snapshots::Indexes::new(deps.backends.clone(), memory.budget()),
+        indexes: Rc::new(crate::snapshots::Indexes::new(deps.backends.clone(), memory.budget())),
         memory,
         topology: TopologyCache::default(),
         sessions: registry.sessions.clone(),

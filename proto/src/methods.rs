@@ -92,7 +92,7 @@ const RULES: &[Rule] = &[
         is_logged: false,
     },
     // A viewer sees no names of directories within subtrees.
-    Rule { service: ADMIN, methods: &["ListUsage"], roles: &[Admin], is_logged: false },
+    Rule { service: ADMIN, methods: &["ListUsage", "ListNewestClones"], roles: &[Admin], is_logged: false },
     Rule { service: ADMIN, methods: &["MoveSubtree", "SetStores"], roles: &[Mds, Admin], is_logged: true },
     Rule {
         service: ADMIN,

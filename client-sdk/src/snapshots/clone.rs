@@ -107,6 +107,7 @@ impl Client {
                 takes_ownership,
                 shown_source: from.original().to_vec().into(),
                 lifetime: lifetime.map(CloneLifetime::to_proto),
+                replaces: None,
             };
             Metadata::from_proto(call!(self, to, CloneTree, request)?.attr)
         };
@@ -122,15 +123,28 @@ impl Client {
             let text = "only a directory, or something in a snapshot, can be cloned: copy a single file instead";
             return Err(Error::with_message(Errno::ENOTDIR, text).at(from.original()));
         }
-        let hidden = self.take_snapshot(&source, CreateSnapshot { name: String::new(), is_temporary: true }).await?;
-        if indexes_source {
-            // The clone also works without an index.
-            let _ = self.request_index(&source, &name_of(hidden.number)).await;
-        }
-        let cloned = clone_from(top_of(Ino(found.ino()), hidden.number)).await;
+        let source = &source;
+        self.with_hidden_snapshot(source, |number| async move {
+            if indexes_source {
+                // The clone also works without an index.
+                let _ = self.request_index(source, &name_of(number)).await;
+            }
+            clone_from(top_of(Ino(found.ino()), number)).await
+        })
+        .await
+    }
+
+    /// Makes a call with the number of a hidden snapshot of a directory, which ends afterwards.
+    pub(super) async fn with_hidden_snapshot<T, F: Future<Output = Result<T>>>(
+        &self,
+        dir: &Checked,
+        call: impl FnOnce(u32) -> F,
+    ) -> Result<T> {
+        let hidden = self.take_snapshot(dir, CreateSnapshot { is_temporary: true, ..Default::default() }).await?;
+        let outcome = call(hidden.number).await;
         // If the removal fails, the snapshot ends with the session.
-        let _ = self.change_snapshot(&source, Change::Remove(name_of(hidden.number))).await;
-        cloned
+        let _ = self.change_snapshot(dir, Change::Remove(name_of(hidden.number))).await;
+        outcome
     }
 
     /// Copies all that the clones in and below a directory still share, so that their snapshots can free their space.

@@ -8,6 +8,7 @@
 //! | `diff` | the differences between two trees |
 //! | `index` | the index of a snapshot |
 //! | `locks` | the locks of an administrator |
+//! | `replace` | rollbacks and promotions |
 //! | `versions` | the snapshots that have a path |
 //! | `path` | reads in a snapshot, name by name, as a mount needs them |
 //! | `by_number` | the place of an inode in a snapshot, for a file handle |
@@ -19,6 +20,7 @@ mod diff;
 mod index;
 mod locks;
 mod path;
+mod replace;
 mod versions;
 
 use std::ffi::OsString;
@@ -152,14 +154,15 @@ impl Client {
     /// Errors: EPERM for others than the owner of the directory; EEXIST; EINVAL for an impossible name; ENOSPC; EBUSY if
     /// a rank or an OSD is away; EMLINK if there are too many snapshots.
     pub async fn create_snapshot(&self, dir: impl AsRef<Path>, name: &str) -> Result<Snapshot> {
-        self.take_snapshot(&check(dir.as_ref())?, CreateSnapshot { name: name.to_owned(), is_temporary: false }).await
+        self.take_snapshot(&check(dir.as_ref())?, CreateSnapshot { name: name.to_owned(), ..Default::default() }).await
     }
 
     /// Makes a snapshot that ends with this session, also if the program is killed. With an empty name, it is not listed.
     ///
     /// Errors: as [`create_snapshot`](Self::create_snapshot).
     pub async fn create_temporary_snapshot(&self, dir: impl AsRef<Path>, name: &str) -> Result<Snapshot> {
-        self.take_snapshot(&check(dir.as_ref())?, CreateSnapshot { name: name.to_owned(), is_temporary: true }).await
+        let create = CreateSnapshot { name: name.to_owned(), is_temporary: true, is_watched: false };
+        self.take_snapshot(&check(dir.as_ref())?, create).await
     }
 
     /// Returns a snapshot with the present state of a directory, as the source of clones. All callers get the same one while

@@ -16,7 +16,8 @@ use std::collections::hash_map::Entry;
 use bytes::Bytes;
 use pando_proto::generation::original_of_copy;
 use pando_proto::mds::{
-    DentryRecord, FileKind, InodeRecord, NameVersionRecord, RemovedNameRecord, SavedInodeRecord, VersionRecord,
+    CloneEnd, DentryRecord, FileKind, IndexHead, IndexPage, InodeRecord, NameVersionRecord, RangeRecord,
+    RemovedNameRecord, SavedInodeRecord, VersionRecord,
 };
 use pando_proto::random::GOLDEN;
 use pando_proto::{Error, Ino};
@@ -156,7 +157,10 @@ impl TreeCheck {
             Key::NameVersion(..) => drop(decode_record::<NameVersionRecord>(value)?),
             Key::Purge(ino) => drop(self.purges.insert(*ino)),
             Key::Orphan(_) => self.orphan_count += 1,
-            Key::Clone(_) | Key::CloneEnd(_) => drop(decode_record::<pando_proto::mds::CloneEnd>(value)?),
+            Key::Clone(_) | Key::CloneEnd(_) => drop(decode_record::<CloneEnd>(value)?),
+            Key::Index(_, 0) => drop(decode_record::<IndexHead>(value)?),
+            Key::Index(..) => drop(decode_record::<IndexPage>(value)?),
+            Key::Range(_) => drop(decode_record::<RangeRecord>(value)?),
             Key::Version(..) => self.version_count += 1,
             Key::SavedInode(ino) => self.add_saved_inode(*ino, decode_record(value)?),
             // R100: a removed name and its inode end independently.

@@ -261,6 +261,7 @@ pub(crate) fn cost(inode: &Inode) -> usize {
         + inode.other_retentions.as_deref().map_or(0, |others| size_of_val(&others.list[..]) + 2 * ALLOCATION)
         + inode.origin.as_deref().map_or(0, |origin| size_of_val(origin) + ALLOCATION + 2 * origin.encoded_len())
         + inode.clone_state.as_deref().map_or(0, |state| size_of_val(state) + 4 * ALLOCATION + state.encoded_len())
+        + inode.replaced.as_deref().map_or(0, |it| 2 * ALLOCATION + it.next.as_deref().map_or(0, cost))
         + heap(&inode.name)
         + inode.lost_parts.as_deref().map_or(0, |parts| size_of_val(parts) + ALLOCATION)
         + inode.object_history.as_deref().map_or(0, |it| size_of_val(it) + size_of_val(&it.holes[..]) + 2 * ALLOCATION)

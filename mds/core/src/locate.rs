@@ -6,6 +6,7 @@ use smallvec::SmallVec;
 
 use crate::Namespace;
 use crate::api::{Context, Fetch, Located};
+use crate::clones::replacement::is_remains;
 use crate::inode::is_dir;
 use crate::interrupt::Interrupt;
 use crate::permission::Credentials;
@@ -30,7 +31,9 @@ impl Namespace {
             Err(Interrupt::Error(error)) => Located::Refused(*error),
             Err(_) => Located::Refused(Error::new(Reason::Unavailable, "the directory changes now: try again")),
             Ok((ino, _)) if ino == root => refuse("this is the root of a subtree already"),
-            Ok((_, inode)) if !is_dir(&inode) || inode.dead => refuse("only a directory can become a subtree"),
+            Ok((_, inode)) if !is_dir(&inode) || inode.dead || is_remains(&inode) => {
+                refuse("only a directory can become a subtree")
+            }
             Ok((ino, inode)) => Located::Directory {
                 ino,
                 parent_dir: Ino(inode.parent),

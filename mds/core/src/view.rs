@@ -19,6 +19,7 @@ use crate::block_reason::BlockReason;
 use crate::cache::Slot;
 use crate::cache::names::{Lookup, Page};
 use crate::cache_delta::{CacheDelta, StagedInode};
+use crate::clones::replacement::Unseen;
 use crate::handles::{Handle, HandleChange};
 use crate::inode::{Dentry, Inode, encode, is_derived, unfilled};
 use crate::inos::InoRange;
@@ -64,6 +65,10 @@ pub(crate) struct View<'a> {
     last_inode: Ino,
     /// The operation applies the transaction that holds the locks.
     pub ignore_locks: bool,
+    /// The operation uses the entries that the root has had before its replacement (R130).
+    pub sees_old_entries: bool,
+    /// The staged changes that no path shows.
+    pub unseen: Unseen,
     /// The program that deletes a name, if a trash keeps that (R116).
     pub remover: Option<pando_proto::mds::Remover>,
     /// Staged files with several names, all of which were in this subtree (R104).
@@ -93,6 +98,8 @@ impl<'a> View<'a> {
             lookups: CacheCounters::default(),
             last_inode: Ino(0),
             ignore_locks: false,
+            sees_old_entries: false,
+            unseen: Unseen::Nothing,
             remover: None,
             confined_files: SmallVec::new(),
             delta: CacheDelta::default(),

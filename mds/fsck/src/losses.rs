@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::check::inode_in;
+use pando_mds_core::clones::after_clearing;
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_mds_core::repair::{Loss, Way, is_accepted_since, is_origin_kept, lost_bytes};
@@ -150,7 +151,7 @@ impl Search<'_> {
     /// Returns the losses of a record. The check has reported one that cannot be read.
     async fn look_at(&self, key: &Key, value: &Bytes) -> Result<Losses, Error> {
         let (ino, inode) = match key {
-            Key::Inode(ino) => (*ino, inode_in(key, value).ok().flatten().filter(needs_look)),
+            Key::Inode(ino) => (*ino, inode_in(key, value).ok().flatten().filter(needs_look).map(after_clearing)),
             Key::SavedInode(ino) => {
                 let saved = decode_record::<SavedInodeRecord>(value).ok().filter(|saved| !saved.is_doomed);
                 (

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_mds_core::check::inode_in;
+use pando_mds_core::clones::after_clearing;
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_mds_core::repair::{Loss, Way};
@@ -96,7 +97,7 @@ async fn visit(search: &Search<'_>, snapshot: u32, ino: Ino, way: Way) -> Result
 async fn inode_at(pools: &Pools, snapshot: u32, ino: Ino) -> Result<Option<(Key, InodeRecord)>, Error> {
     let is_read = |key: Key, value: &Bytes| {
         let inode = inode_in(&key, value).ok()?.filter(|inode| inode.stamp < snapshot)?;
-        Some((key, inode))
+        Some((key, after_clearing(inode)))
     };
     if let Some(living) = get(&pools.records, Key::Inode(ino)).await?.and_then(|it| is_read(Key::Inode(ino), &it)) {
         return Ok(Some(living));

@@ -3,11 +3,11 @@
 use pando_cluster_map::snapshots::check_schedule;
 use pando_cluster_map::{ClusterMap, Feature};
 use pando_proto::mds::change_snapshot_request::Change;
-use pando_proto::mds::{ListSnapshotsResponse, SnapshotInfo};
+use pando_proto::mds::{CreateSnapshot, ListSnapshotsResponse, SnapshotInfo};
 use pando_proto::mon::change_snapshots_request::Change as MapChange;
 use pando_proto::mon::{RemoveSnapshots, SetSchedule, Snapshot};
 use pando_proto::snapshots::check_name;
-use pando_proto::{ClientId, Error, Ino, Reason, SubtreeId};
+use pando_proto::{ClientId, Errno, Error, Ino, Reason, SubtreeId};
 
 use super::{Cutter, unknown};
 
@@ -21,6 +21,9 @@ pub(crate) fn check_change(change: Option<Change>, has_session: bool) -> Result<
     match &change {
         Change::Create(create) if create.is_temporary && !has_session => {
             return Err(invalid("a temporary snapshot needs a session"));
+        }
+        Change::Create(create) if create.is_watched && !create.is_temporary => {
+            return Err(invalid("only a temporary snapshot can be watched"));
         }
         Change::Create(create) if !create.is_temporary || !create.name.is_empty() => check_name(&create.name)?,
         Change::Schedule(schedule) if schedule.every_seconds > 0 => check_schedule(*schedule)?,
@@ -36,7 +39,7 @@ pub(crate) fn info_of(snapshot: &Snapshot) -> SnapshotInfo {
         number,
         name: snapshot.name.clone(),
         created,
-        expires: expires.max(snapshot.watched_until),
+        expires: if holder == 0 { expires.max(snapshot.watched_until) } else { 0 },
         is_temporary: holder != 0,
         ..SnapshotInfo::default()
     }
@@ -59,6 +62,15 @@ pub(crate) fn add_states(
     list.schedule_failure = map.schedule_failure(subtree, now, is_full).map(|it| it.cause).unwrap_or_default();
 }
 
+/// The work that comes before the replacement of a tree (R130).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum BeforeReplacement {
+    /// Keep the present state as a snapshot with this name.
+    Keep(String),
+    /// Check that the tree has not changed since the watched snapshot with this number.
+    Compare(u32),
+}
+
 /// One request.
 pub(crate) struct Changer {
     pub subtree: SubtreeId,
@@ -74,7 +86,7 @@ impl Changer {
     /// Returns a watched snapshot with the present state of the tree (R129).
     pub async fn present(&self, cutter: &Cutter, is_full: bool) -> Result<Snapshot, Error> {
         let map = cutter.maps.current();
-        if let Some(last) = map.watched_snapshots().rfind(|snapshot| snapshot.subtree == self.subtree.0)
+        if let Some(last) = map.snapshots_for_jobs(self.subtree).next_back()
             && cutter.is_unchanged(last).await?
         {
             return Ok(last.clone());
@@ -88,6 +100,38 @@ impl Changer {
         cutter
             .take(Snapshot { subtree: self.subtree.0, root: self.root.0, name, watched_until, ..Snapshot::default() })
             .await
+    }
+
+    /// Does what has to come before the replacement of the tree. The subtree holds its changes meanwhile (R130).
+    pub async fn prepare_replacement(&self, cutter: &Cutter, step: BeforeReplacement) -> Result<(), Error> {
+        match step {
+            BeforeReplacement::Keep(name) => {
+                // An earlier attempt has made its snapshot in vain, because the tree may have changed since.
+                let map = cutter.maps.current();
+                let is_earlier = |it: &&Snapshot| (it.client_id, it.request) == (self.client.0, self.request);
+                let earlier = map.snapshots_of(self.subtree).filter(|it| self.request != 0 && !map.is_locked(it));
+                let numbers = Vec::from_iter(earlier.filter(is_earlier).map(|snapshot| snapshot.number));
+                if !numbers.is_empty() {
+                    let removal = RemoveSnapshots { numbers, ..RemoveSnapshots::default() };
+                    cutter.backends.mons.change_snapshots(MapChange::Remove(removal)).await?;
+                }
+                self.run(cutter, Change::Create(CreateSnapshot { name, ..CreateSnapshot::default() })).await.map(drop)
+            }
+            BeforeReplacement::Compare(number) => {
+                let watched = || {
+                    let map = cutter.maps.current();
+                    map.watched_snapshots().find(|it| it.number == number && it.subtree == self.subtree.0).cloned()
+                };
+                // A change leaves no mark for a snapshot that has ended during the check.
+                if let Some(snapshot) = watched()
+                    && cutter.is_unchanged(&snapshot).await?
+                    && watched().is_some()
+                {
+                    return Ok(());
+                }
+                Err(Error::explained(Errno::ECANCELED, "the directory has changed since the snapshot".to_owned()))
+            }
+        }
     }
 
     /// Makes the change. Returns the snapshot that was made.
@@ -104,6 +148,7 @@ impl Changer {
                     root: self.root.0,
                     name: create.name,
                     holder: if create.is_temporary { client.0 } else { 0 },
+                    watched_until: if create.is_watched { i64::MAX } else { 0 },
                     client_id: client.0,
                     request,
                     ..Snapshot::default()

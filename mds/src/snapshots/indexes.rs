@@ -1,6 +1,7 @@
 //! The reads of indexes, and the requests for new ones (R126, R127).
 
 use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,21 +9,22 @@ use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::api::Fetched;
 use pando_mds_core::records::Key;
 use pando_mds_core::snapshots::{
-    Filling, IndexCache, IndexedDir, MAX_SLICE_INODES, NamesRead, SliceRead, derive_inodes, is_indexed, origin_of_top,
+    Filling, IndexCache, IndexedDir, MAX_SLICE_INODES, NamesRead, SharedBody, SliceRead, derive_inodes, is_indexed,
+    origin_of_top,
 };
 use pando_mon_client::MapWatch;
 use pando_proto::mds::Origin;
 use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::mon::{Snapshot, WantedIndex};
-use pando_proto::{Errno, Error, Ino, Reason};
+use pando_proto::{Errno, Error, Ino, Reason, ShardId};
 
 use crate::backends::Backends;
 use crate::excerpts::read_pool;
 use crate::full_pgs::FullPgs;
 
 /// The cache takes one part in so many of the rank's budget, beside that budget (I8).
-const CACHE_SHARE: u64 = 16;
-const MAX_CACHE_BYTES: u64 = 256 << 20;
+const CACHE_SHARE: u64 = 8;
+const MAX_CACHE_BYTES: u64 = 1 << 30;
 /// The pause between two looks at the map while a fill waits for an index.
 const WAIT_PAUSE: Duration = Duration::from_millis(20);
 
@@ -64,8 +66,36 @@ impl Indexes {
         read_pool(&*self.backends.records, |excerpt| read.run(excerpt, &mut self.cache.borrow_mut())).await
     }
 
+    /// Reads the records of one shard for a subtree. `bodies` has an entry for each key.
+    pub fn get(
+        self: Rc<Self>,
+        maps: MapWatch,
+        shard: ShardId,
+        keys: Vec<Key>,
+        bodies: Vec<Option<SharedBody>>,
+    ) -> impl Future<Output = (Vec<Key>, Result<Vec<Option<Bytes>>, Error>)> {
+        let mut values = Vec::from_iter(bodies.iter().map(|body| self.cache.borrow_mut().body((*body)?)));
+        let missing = Vec::from_iter((0..keys.len()).filter(|at| values[*at].is_none()));
+        let encoded = Vec::from_iter(missing.iter().map(|at| keys[*at].encode()));
+        let getting = (!missing.is_empty()).then(|| self.backends.records.get(shard, encoded));
+        async move {
+            let reading = async {
+                let Some(getting) = getting else { return Ok(values) };
+                for (at, value) in missing.into_iter().zip(getting.await?) {
+                    if let (Some(body), Some(value)) = (bodies[at], &value) {
+                        self.cache.borrow_mut().add_body(body, value);
+                    }
+                    values[at] = value;
+                }
+                self.add_derived(&maps.current(), &keys, &mut values).await.map(|()| values)
+            };
+            let values = reading.await;
+            (keys, values)
+        }
+    }
+
     /// Completes the values that the pool has returned for keys of one shard. An absent inode may be a derived one.
-    pub async fn add_derived(&self, map: &ClusterMap, keys: &[Key], values: &mut [Option<Bytes>]) -> Result<(), Error> {
+    async fn add_derived(&self, map: &ClusterMap, keys: &[Key], values: &mut [Option<Bytes>]) -> Result<(), Error> {
         if !map.supports(Feature::Indexes) || map.all_snapshots().next().is_none() {
             return Ok(());
         }

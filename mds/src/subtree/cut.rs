@@ -21,6 +21,7 @@ use tokio::sync::Mutex;
 use super::map_view::MapView;
 use super::messages::Synchronize;
 use super::reclaims::Reclaims;
+use super::replacements::Replacements;
 use super::writers::Writers;
 use crate::snapshots::{DOWNGRADE_TIME, HOLD_TIME};
 
@@ -107,6 +108,21 @@ impl Cut {
     fn holds_file(&self, ino: Ino, namespace: &Namespace) -> bool {
         self.stage >= Stage::Holding && (self.scope == Scope::All || namespace.cached_inode(ino).is_some_and(is_linked))
     }
+
+    /// Returns true if an outcome changes something in the scope.
+    fn concerns(&self, outcome: &Outcome, namespace: &Namespace) -> bool {
+        match outcome {
+            Outcome::Done(Done { change, .. }) => {
+                let changes = change.as_ref().is_some_and(|change| {
+                    self.scope == Scope::All && change.inodes().next().is_some() || namespace.changes_linked(change)
+                });
+                changes || namespace.last_run().written_file.is_some_and(|ino| self.holds_file(ino, namespace))
+            }
+            Outcome::NeedSpill(ino) | Outcome::TruncateFirst(ino, _) => self.holds_file(*ino, namespace),
+            Outcome::CrossSubtree(..) => true,
+            _ => false,
+        }
+    }
 }
 
 /// A request that is not answered yet.
@@ -134,6 +150,8 @@ pub(super) struct Cuts {
     pub writers: Writers,
     /// The changes of the root's own snapshots take turns.
     pub turn: Rc<Mutex<()>>,
+    /// A replacement of the tree holds changes as a cut does.
+    pub replacements: Replacements,
 }
 
 fn retry(message: &str) -> Error {
@@ -155,7 +173,9 @@ impl Cuts {
     }
 
     pub fn bars_exclusive(&self) -> bool {
-        self.cut_bars_exclusive() || self.waiters.iter().any(|waiter| waiter.awaits_leases)
+        self.cut_bars_exclusive()
+            || self.replacements.is_running()
+            || self.waiters.iter().any(|waiter| waiter.awaits_leases)
     }
 
     fn cut_bars_exclusive(&self) -> bool {
@@ -286,21 +306,14 @@ impl Cuts {
 
     /// Returns true if an outcome has to wait for the end of the cut. With `must_complete`, it applies a decision.
     pub fn holds(&self, outcome: &Outcome, must_complete: bool, namespace: &Namespace) -> bool {
-        let Some(cut) = &self.running else { return false };
-        match outcome {
-            _ if cut.stage == Stage::Downgrading => false,
-            // The hold waits for the transactions, and so for this work.
-            _ if must_complete && cut.stage == Stage::Holding => false,
-            Outcome::Done(Done { change, .. }) => {
-                let changes = change.as_ref().is_some_and(|change| {
-                    cut.scope == Scope::All && change.inodes().next().is_some() || namespace.changes_linked(change)
-                });
-                changes || namespace.last_run().written_file.is_some_and(|ino| cut.holds_file(ino, namespace))
-            }
-            Outcome::NeedSpill(ino) | Outcome::TruncateFirst(ino, _) => cut.holds_file(*ino, namespace),
-            Outcome::CrossSubtree(..) => true,
-            _ => false,
-        }
+        // The hold waits for the transactions, and so for the work that must complete.
+        let held_from = if must_complete { Stage::Answered } else { Stage::Holding };
+        self.running.as_ref().is_some_and(|cut| cut.stage >= held_from && cut.concerns(outcome, namespace))
+    }
+
+    /// Returns true if the cut of a snapshot of this subtree would hold an outcome.
+    pub fn is_change(outcome: &Outcome, namespace: &Namespace) -> bool {
+        Cut { stage: Stage::Answered, scope: Scope::All, ..Cut::default() }.concerns(outcome, namespace)
     }
 
     /// Keeps the end of a spill during a hold, because it changes the inode. Returns an end that is not held.

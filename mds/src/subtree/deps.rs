@@ -42,5 +42,5 @@ pub(crate) struct ActorDeps {
     /// The inodes of snapshots that the rank has read last (R107).
     pub shown: Rc<ShownCache>,
     /// The indexes from which clones derive their entries (R127).
-    pub indexes: Indexes,
+    pub indexes: Rc<Indexes>,
 }

@@ -43,6 +43,8 @@ impl Fills {
         match namespace.origin_of(dir) {
             // A search for a directory also runs while the subtree is frozen, but a fill does not.
             Some(origin) if is_running => Ok(Box::new(origin.clone())),
+            // R130: the directory gets its origin with the last slice of its clearing.
+            None if is_running && namespace.clearing_of(dir).is_some() => Ok(Box::default()),
             _ => Err(Error::new(Reason::Unavailable, "a cloned directory cannot get its entries now")),
         }
     }

@@ -8,6 +8,7 @@ use super::actor::Subtree;
 use super::counting::CountingEvent;
 use super::fills::FillEvent;
 use super::job::{Job, ReplyTo, Work};
+use super::jobs::WaitFor;
 use super::orphans::OrphanEvent;
 use super::replies::{Remember, Reply, refuse};
 use crate::results::{error_result, redirect};
@@ -83,6 +84,9 @@ impl Subtree {
     pub(super) fn release_job(&mut self, job: &Job) {
         self.end_route_change(job.id);
         self.transactions.forget_tries(job.id);
+        if self.cuts.replacements.end(job.id) {
+            self.resume_jobs(WaitFor::Cut, Ok(()));
+        }
         if let Work::SettleWrites(ino) = job.work {
             self.namespace.end_settling(ino);
         }

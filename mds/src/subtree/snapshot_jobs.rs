@@ -6,23 +6,28 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use pando_cluster_map::{ClusterMap, Feature};
-use pando_mds_core::api::Done;
+use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::clones::read_clones;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{
-    ChangeSnapshotResponse, CloneState, CloneTreeRequest, FileKind, ListSnapshotsResponse, Operation,
+    ChangeSnapshotResponse, CloneState, CloneTreeRequest, CreateSnapshot, FileKind, ListSnapshotsResponse, Operation,
 };
 use pando_proto::mon::Snapshot;
 use pando_proto::mon::change_snapshots_request::Change as MapChange;
 use pando_proto::{ClientId, Errno, Error, Ino, Reason, SubtreeId};
 
 use super::actor::Subtree;
+use super::cut::Cuts;
 use super::deps::ActorDeps;
 use super::errors::retry_now;
 use super::job::{Job, Prepared, Work};
+use super::jobs::WaitFor;
+use super::leases::LeaseEvent;
+use super::map_view::MapView;
 use super::messages::Event;
+use super::replacements::{ReplacementConditions, Verdict};
 use crate::ownership::Ownership;
 use crate::snapshots::{self, Changer, Cutter, Reader};
 
@@ -64,16 +69,17 @@ async fn prepare_clone(
     (own, creator): (SubtreeId, String),
 ) -> Result<Prepared, Error> {
     let (mut source, number) = reader.source_of(request, own).await?;
-    if request.lifetime.is_some() {
+    // R130: the remains of a replaced tree end like a clone.
+    if request.lifetime.is_some() || request.replaces.is_some() {
         allow_ends(deps).await?;
     }
     let map = deps.maps.current();
     if map.supports(Feature::Workspaces) {
         Arc::make_mut(&mut source).clone_state = Some(Box::new(CloneState { creator, ..CloneState::default() }));
     }
-    let is_named = map.open_snapshot(number).is_some_and(|snapshot| !snapshot.name.is_empty());
+    let is_named = map.open_snapshot(number).is_some_and(|it| !it.name.is_empty() || it.watched_until > 0);
     if let Some(origin) = source.origin.as_deref().filter(|_| source.kind() == FileKind::Directory)
-        && is_named
+        && (is_named || request.replaces.is_some())
         && map.supports(Feature::Indexes)
         && let Err(error) = deps.indexes.request(&map, origin).await
     {
@@ -81,6 +87,11 @@ async fn prepare_clone(
         tracing::debug!(%error, snapshot = number, "a snapshot gets no index");
     }
     Ok(Prepared::Source(source, number))
+}
+
+fn changer_for(job: &Job, view: &MapView) -> Changer {
+    let Ownership { subtree, root, .. } = view.own;
+    Changer { subtree, root, client: job.client, request: job.request, author: view.user_of(job) }
 }
 
 /// The next step of a request that changes the snapshots of a directory.
@@ -102,7 +113,11 @@ impl ChangeStep {
             // I9: with a snapshot, no deletion in the directory would free space.
             Change::Create(_) if is_full => Err(Error::new(Reason::NoSpace, snapshots::FULL)),
             Change::Present(_) if dir != own.root && is_full => Err(Error::new(Reason::NoSpace, snapshots::FULL)),
-            Change::Present(_) if !map.supports(Feature::Workspaces) => check_workspaces(map).map(|()| Self::Nothing),
+            Change::Present(_) | Change::Create(CreateSnapshot { is_watched: true, .. })
+                if !map.supports(Feature::Workspaces) =>
+            {
+                check_workspaces(map).map(|()| Self::Nothing)
+            }
             Change::Index(name) => {
                 let found = map.find_snapshot(own.subtree, name.as_bytes()).filter(|_| dir == own.root);
                 found.cloned().map(Self::Index).ok_or_else(|| snapshots::unknown(name.as_bytes()))
@@ -171,6 +186,31 @@ impl Subtree {
         if let Some(id) = self.park_for_task(job) {
             self.tasks.spawn(async move { Event::Prepared(id, preparing.await) });
         }
+    }
+
+    /// Passes the outcome of a job to the replacements, and carries out their verdict. Returns the job if it may go on.
+    pub(super) fn drive_replacements(&mut self, job: Job, outcome: &mut Outcome) -> Option<Job> {
+        let Some(op) = job.work.op().filter(|op| self.cuts.replacements.concerns(op)) else { return Some(job) };
+        let conditions = ReplacementConditions {
+            map: &self.view.map,
+            subtree: self.own.subtree,
+            is_full: !self.deps.full_pgs.is_empty(),
+            has_exclusive_lease: self.leases.has_exclusive(),
+            is_change: Cuts::is_change(outcome, &self.namespace),
+        };
+        match self.cuts.replacements.judge(job.id, op, outcome, &conditions) {
+            Verdict::Run => return Some(job),
+            Verdict::Wait => drop(self.wait_without_routes(WaitFor::Cut, job)),
+            Verdict::Refuse(error) => self.fail(job, error),
+            Verdict::Begin(step) => {
+                self.drive_leases(LeaseEvent::RecallAll);
+                let changer = changer_for(&job, &self.view);
+                let cutter = self.cutter();
+                let source = job.prepared.clone().unwrap_or(Prepared::Fenced);
+                self.prepare(job, async move { changer.prepare_replacement(&cutter, step).await.map(|()| source) });
+            }
+        }
+        None
     }
 
     pub(super) fn job_prepared(&mut self, job: u64, prepared: Result<Prepared, Error>) {
@@ -255,9 +295,7 @@ impl Subtree {
             Err(error) => self.fail_when_durable(job, error, reads),
             Ok(ChangeStep::Nothing) => self.answer_later(job, reads, async move { Ok(answer(None)) }),
             Ok(ChangeStep::Make(change)) => {
-                let author = self.view.user_of(&job);
-                let changer =
-                    Changer { subtree: self.own.subtree, root: dir, client: job.client, request: job.request, author };
+                let changer = changer_for(&job, &self.view);
                 let cutter = self.cutter();
                 let turn = Rc::clone(&self.cuts.turn);
                 let is_full = !self.deps.full_pgs.is_empty();

@@ -62,6 +62,8 @@ impl Space<'_> {
             Some(Op::Unshare(request)) if request.discards => !(stores_version(&change.writes) && is_reserve_low()),
             // R128: so is the change of its end.
             Some(Op::ChangeClone(_)) => !(stores_version(&change.writes) && is_reserve_low()),
+            // R130: nothing in a replaced directory can be read or deleted before its clearing.
+            _ if namespace.last_run().is_clearing => !is_reserve_low(),
             // R105: the operation stores a version only because a handle may write the file. Programs also open a file
             // in order to empty it, so that works until the reserve runs low.
             _ if stores_version(&change.writes) => {

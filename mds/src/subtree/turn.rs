@@ -366,11 +366,12 @@ impl Subtree {
 
     /// Runs an operation until it has an outcome, or has to wait.
     fn run(&mut self, job: Job) {
-        let Some((mut job, outcome)) = self.decide(job) else { return };
+        let Some((job, mut outcome)) = self.decide(job) else { return };
         if self.cuts.holds(&outcome, job.must_complete(), &self.namespace) {
             self.wait_without_routes(WaitFor::Cut, job);
             return;
         }
+        let Some(mut job) = self.drive_replacements(job, &mut outcome) else { return };
         if let Some(dir) = self.recall_for_job(&job, &outcome) {
             self.wait_without_routes(WaitFor::Recall(dir), job);
             return;

@@ -41,6 +41,12 @@ impl<'a> SnapshotJob<'a> {
                 return for_each_page(deps, status, (start, end), || !full_pgs.is_empty(), sweep_page).await;
             }
             Stage::AwaitNewestMap => deps.backends.mons.await_newest_map().await,
+            Stage::WalkShared => loop {
+                match within_page_time(read_pool(&*deps.backends.records, |excerpt| pass.walk_shared(excerpt))).await {
+                    Ok(false) => status.note_progress(),
+                    end => break end.map(drop),
+                }
+            },
             Stage::NameKeepers(keepers) => {
                 within_page_time(read_pool(&*deps.backends.records, |excerpt| pass.name_keepers(excerpt, &keepers)))
                     .await

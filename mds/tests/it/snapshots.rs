@@ -49,7 +49,7 @@ fn change_of(path: &str, change: Change) -> Op {
 }
 
 fn create(name: &str) -> Op {
-    change_of("", Change::Create(CreateSnapshot { name: name.to_owned(), is_temporary: false }))
+    change_of("", Change::Create(CreateSnapshot { name: name.to_owned(), ..Default::default() }))
 }
 
 async fn content(client: &mut Client, path: &str) -> Result<Bytes, Errno> {

@@ -33,10 +33,10 @@ impl ClusterMap {
 
     /// Returns the time at which the sweep removes a watched snapshot (R129).
     pub fn end_of_watched(&self, snapshot: &Snapshot) -> Option<i64> {
-        if snapshot.watched_until == 0 || self.has_own_lock(snapshot) {
+        if snapshot.watched_until == 0 || snapshot.holder != 0 || self.has_own_lock(snapshot) {
             return None;
         }
-        let next = self.watched_snapshots().find(|it| it.subtree == snapshot.subtree && it.number > snapshot.number);
+        let next = self.snapshots_for_jobs(SubtreeId(snapshot.subtree)).find(|it| it.number > snapshot.number);
         let superseded = next.map_or(i64::MAX, |next| next.created.saturating_add(SUPERSEDED_NANOS));
         Some(snapshot.watched_until.min(superseded))
     }

@@ -113,6 +113,11 @@ impl ClusterMap {
         self.all_snapshots().filter(|snapshot| snapshot.watched_until > 0 && self.is_open(snapshot))
     }
 
+    /// Returns the watched snapshots of a subtree that all jobs share, oldest first.
+    pub fn snapshots_for_jobs(&self, subtree: SubtreeId) -> impl DoubleEndedIterator<Item = &Snapshot> {
+        self.watched_snapshots().filter(move |snapshot| snapshot.subtree == subtree.0 && snapshot.holder == 0)
+    }
+
     /// Returns true if a snapshot may be read and cloned. All others are closed for ever.
     pub fn is_open(&self, snapshot: &Snapshot) -> bool {
         !snapshot.is_removed && (snapshot.holder == 0 || self.session_is_live(ClientId(snapshot.holder)))

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use pando_proto::Ino;
 use pando_proto::mds::InodeRecord;
 
+use crate::clones::replacement::is_remains;
 use crate::records::Key;
 
 /// Name of an inode in a directory.
@@ -25,9 +26,9 @@ impl Name {
         Self { dir, name: name[..].into(), ino }
     }
 
-    /// Returns the primary name of an inode (R15). The root, and inodes without a name, have none.
+    /// Returns the primary name of an inode (R15). The root, inodes without a name, and remains (R130) have none.
     pub fn primary(ino: Ino, inode: &InodeRecord) -> Option<Self> {
-        (ino != Ino::ROOT && !inode.dead).then(|| Self::new(Ino(inode.parent), &inode.name, ino))
+        (ino != Ino::ROOT && !inode.dead && !is_remains(inode)).then(|| Self::new(Ino(inode.parent), &inode.name, ino))
     }
 }
 

@@ -4,6 +4,7 @@ use pando_cluster_map::ClusterMap;
 use pando_proto::mds::{CloneInfo, ListClonesRequest, ListClonesResponse};
 use pando_proto::{Error, Ino, SubtreeId};
 
+use super::replacement::is_remains;
 use crate::excerpt::{Excerpt, ReadContext, Scan, collect_all, for_shell};
 use crate::interrupt::OpResult;
 use crate::permission::Credentials;
@@ -46,7 +47,9 @@ pub fn read_clones(
     let Some((clones, next)) = for_shell(next_page(excerpt, map, Ino(request.after)))? else { return Ok(None) };
     let info_of = |ino: Ino| {
         // Nobody checks the permissions on the way, so a user sees only its own clones.
-        let Some(inode) = excerpt.inode(ino)?.filter(|inode| who.owns(inode)) else { return Ok(None) };
+        let Some(inode) = excerpt.inode(ino)?.filter(|inode| who.owns(inode) && !is_remains(inode)) else {
+            return Ok(None);
+        };
         let Some(place) = places.place_of(excerpt, ino)? else { return Ok(None) };
         let is_shown = (dir == Ino::ROOT || place.inos.contains(&dir))
             && identity.is_none_or(|identity| identity.may_read_in(place.subtree));

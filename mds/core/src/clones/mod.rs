@@ -1,4 +1,4 @@
-//! The list of clones, and their ends (R128).
+//! The list of clones, their ends (R128), and the clones that replace a tree (R130).
 //!
 //! | file | contents |
 //! |---|---|
@@ -6,10 +6,12 @@
 //! | `list` | the readers that find the clones, and their places |
 //! | `pace` | [`EndPace`]: the ends that are due, and the time of the next pass |
 //! | `removal` | [`Removal`]: the operations that remove one clone |
+//! | `replacement` | a clone in the place of a tree, and the remains of that tree |
 
 mod list;
 mod pace;
 mod removal;
+pub(crate) mod replacement;
 
 use bytes::Bytes;
 use pando_proto::mds::{Caller, CloneEnd, CloneLifetime, CloneState};
@@ -18,6 +20,7 @@ use pando_proto::{ClientId, Errno, Error, Ino};
 pub use self::list::{ClonePlace, read_clones, read_place};
 pub use self::pace::EndPace;
 pub use self::removal::Removal;
+pub use self::replacement::{Clearing, after_clearing, check_replaceable, check_without_remains};
 use crate::api::Context;
 use crate::inode::{Inode, encode};
 use crate::interrupt::{OpResult, invalid};

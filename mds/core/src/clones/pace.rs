@@ -98,6 +98,8 @@ impl EndPace {
         // A session that has ended may have been a holder, or may have set an end.
         let ended_sessions = |map: &ClusterMap| map.next_client_id.wrapping_sub(map.sessions.len() as u64);
         ended_sessions(before) != ended_sessions(map)
+            // R130: a cut comes before each replacement.
+            || before.last_cut() != map.last_cut()
             || self.next_end.is_some_and(|end| end <= now.wall)
             || self.failures.values().any(|failure| failure.until <= now.boottime)
             || self.began + MAX_REST <= now.boottime

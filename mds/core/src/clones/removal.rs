@@ -142,6 +142,10 @@ impl Removal {
                 Op::Readdir(ReaddirRequest { caller, target, after, limit: PAGE_ENTRIES, ..Default::default() })
             }
             Step::Open => Op::SetAttr(SetAttrRequest { caller, target, mode: Some(0o700), ..Default::default() }),
+            // No name leads to the remains of a replaced tree.
+            Step::Remove if dir.ino == self.top.0 && self.end.as_ref().is_some_and(|end| end.is_remains) => {
+                rmdir(target, dir.ino, 0)
+            }
             Step::Remove => {
                 return Some((dir.parent.1, vec![rmdir(at(dir.parent.0, &dir.name), dir.ino, within_above)]));
             }

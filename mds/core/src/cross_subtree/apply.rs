@@ -97,6 +97,9 @@ fn rename_root(view: &mut View<'_>, dir: Ino, name: &Bytes) -> OpResult<()> {
     }
     let mut renamed = (*inode).clone();
     touch(&mut renamed, view.now());
+    if let Some(next) = renamed.replaced.as_mut().and_then(|replaced| replaced.next.as_mut()) {
+        next.ctime = renamed.ctime;
+    }
     renamed.parent = dir.0;
     renamed.name = Bytes::copy_from_slice(name);
     view.put_inode(root, Arc::new(renamed));

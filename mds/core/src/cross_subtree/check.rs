@@ -212,6 +212,8 @@ fn check_exchange(
 
 /// Checks that the name exists and stands for the inode.
 fn check_existing_name(view: &mut View<'_>, insertion: &NameInsertion) -> OpResult<bool> {
+    // R130: the clearing of this name may wait for the coordinator's lock.
+    view.sees_old_entries = true;
     let entry = entry(view, Credentials::new(None), Some(&target_of(insertion, false)), |_| Errno::EBUSY)?;
     if entry.found.is_none_or(|found| found.ino.0 != insertion.ino) {
         // The name was renamed or removed meanwhile: the coordinator tries again and sees the new state.

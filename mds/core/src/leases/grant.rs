@@ -58,6 +58,11 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     }
     let inode = view.inode(ino)?;
     let dir = covering_dir(ino, &inode).ok_or(Errno::ESTALE)?;
+    view.check_cleared(&inode)?;
+    if dir == view.root() && dir != ino {
+        let root = view.ancestor(dir)?;
+        view.check_cleared(&root)?;
+    }
     // R101: the session would check only the mode, and create inodes without the default ACL.
     if view.ctx.is_old_client && (has_acl(&inode) || has_acl(&*view.inode(dir)?)) {
         return Err(Errno::EOPNOTSUPP.into());

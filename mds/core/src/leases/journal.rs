@@ -12,6 +12,7 @@ use super::{KEPT_COPY_TIME, covering_dir};
 use crate::api::BatchId;
 use crate::cache::Cache;
 use crate::cache_delta::CacheDelta;
+use crate::clones::replacement::awaited_remains;
 use crate::inode::{Dentry, Inode, encode, encode_dentry, is_dir, range_of};
 use crate::view::as_leased;
 
@@ -73,6 +74,13 @@ impl Journal {
     fn total_bytes(&self) -> usize {
         self.bytes + self.absentees.len() * ITEM_BYTES
     }
+}
+
+/// Returns false if a directory loses or gets entries that no change names, so that no copy may go on (R127, R130).
+fn names_all_changes(before: &Inode, after: &Inode) -> bool {
+    let drops_derived = range_of(before).is_some() && range_of(after).is_none();
+    let is_replaced = awaited_remains(after).is_some() || before.unfilled_ino != after.unfilled_ino;
+    !drops_derived && !is_replaced
 }
 
 /// The journals of all directories of which a session has kept its copy.
@@ -157,8 +165,7 @@ impl Journals {
             let Some(dir) = covering_dir(staged.ino, before) else { continue };
             match &staged.inode {
                 _ if !is_dir(before) => self.push(dir, || Changed::File(staged.ino)),
-                // R127: the drop of derived entries names none of them, so no copy may go on.
-                Some(inode) if !inode.dead && (range_of(before).is_none() || range_of(inode).is_some()) => {
+                Some(inode) if !inode.dead && names_all_changes(before, inode) => {
                     self.by_dir.entry(dir).and_modify(|journal| journal.inode = Some((Arc::clone(inode), batch)));
                 }
                 _ => self.bytes -= self.by_dir.remove(&dir).as_ref().map_or(0, Journal::total_bytes),

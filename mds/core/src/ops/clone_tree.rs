@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::clones::new_end;
+use crate::clones::replacement::replace;
 use crate::data::{check_unblocked, need_spill};
 use crate::inode::{in_objects, is_file, touch_content, unfilled};
 use crate::resolve::find;
@@ -27,11 +28,18 @@ use crate::view::{MAX_DEPTH, View};
 /// Each clone of a clone by another user adds a taker to its directories.
 const MAX_TAKERS: usize = 16;
 
+fn refusal<T>(errno: Errno, text: &str) -> OpResult<T> {
+    Err(Error::explained(errno, text.to_owned()).into())
+}
+
 pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<CloneTreeResponse> {
     let who = Credentials::new(request.caller.as_ref());
+    let source = view.ctx.source.as_deref().ok_or_else(|| invalid("only an ordinary request can make a clone"));
+    if request.replaces.is_some() {
+        return replace_root(view, request, source?);
+    }
     let entry = entry(view, who, request.target.as_ref(), |_| Errno::EEXIST)?;
-    let source = view.ctx.source.as_deref().ok_or_else(|| invalid("only an ordinary request can make a clone"))?;
-    let refusal = |errno: Errno, text: &str| Err(Error::explained(errno, text.to_owned()).into());
+    let source = source?;
     if entry.found.is_some() {
         return refusal(Errno::EEXIST, "the name of the clone exists: choose another one, or remove it first");
     }
@@ -41,23 +49,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<C
     if !request.takes_ownership && !who.owns(source) {
         return refusal(Errno::EPERM, "the clone would belong to another user: take it over with `--own`");
     }
-    if source.origin.as_ref().is_some_and(|origin| origin.takers.len() >= MAX_TAKERS) {
-        return refusal(
-            Errno::ELOOP,
-            "too many users have cloned this from each other: list it first with `pando find`",
-        );
-    }
-    let squash = view.ctx.limits.as_ref().map(|limits| &limits.squash);
-    let taker = Taker {
-        caller: request.caller.clone(),
-        takes_ownership: request.takes_ownership,
-        squashes_root: matches!(squash, Some(Squash::Root)),
-        squashes_all: matches!(squash, Some(Squash::All(_))),
-        readable_roots: view.ctx.limits.as_ref().map(|limits| limits.readable_roots.clone()).unwrap_or_default(),
-    };
-    let takers =
-        Vec::from_iter((taker.takes_ownership || view.ctx.limits.is_some() || !who.is_root()).then_some(taker));
-    let mut copy = copy_for(&takers, source.clone()).ok_or(Errno::EACCES)?;
+    let mut copy = copy_of(view, request, source)?;
     let (ino, named) = create_inode(view, who, &entry, source.kind(), NewMode { mode: 0, umask: 0 })?;
     if let Some(origin) = &mut copy.origin {
         origin.clone = ino.0;
@@ -77,7 +69,46 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<C
     } else {
         view.put_inode(ino, inode)
     }
-    Ok(CloneTreeResponse { attr })
+    Ok(CloneTreeResponse { attr, kept: None })
+}
+
+/// Puts the clone in the place of the subtree's root (R130).
+fn replace_root(view: &mut View<'_>, request: &CloneTreeRequest, source: &Inode) -> OpResult<CloneTreeResponse> {
+    let who = Credentials::new(request.caller.as_ref());
+    let (ino, root) = find(view, who, request.target.as_ref(), true)?;
+    if request.takes_ownership || request.lifetime.is_some() {
+        return Err(invalid("a clone that replaces a tree has neither a new owner nor an end"));
+    }
+    if !who.owns(&root) || !who.owns(source) {
+        return refusal(Errno::EPERM, "only the owner of a directory replaces it, by a tree of its own: ask the owner");
+    }
+    let top = copy_of(view, request, source)?;
+    if !is_dir(&root) || !is_dir(&top) {
+        return Err(Errno::ENOTDIR.into());
+    }
+    if ino != view.root() {
+        return refusal(Errno::EINVAL, "only a directory with a snapshot can be replaced: make one first");
+    }
+    Ok(CloneTreeResponse { attr: Some(attr(ino, &replace(view, &root, top)?)), kept: None })
+}
+
+/// Returns the top of the clone, within the limits of the caller.
+fn copy_of(view: &View<'_>, request: &CloneTreeRequest, source: &Inode) -> OpResult<Inode> {
+    if source.origin.as_ref().is_some_and(|origin| origin.takers.len() >= MAX_TAKERS) {
+        let text = "too many users have cloned this from each other: list it first with `pando find`";
+        return refusal(Errno::ELOOP, text);
+    }
+    let squash = view.ctx.limits.as_ref().map(|limits| &limits.squash);
+    let taker = Taker {
+        caller: request.caller.clone(),
+        takes_ownership: request.takes_ownership,
+        squashes_root: matches!(squash, Some(Squash::Root)),
+        squashes_all: matches!(squash, Some(Squash::All(_))),
+        readable_roots: view.ctx.limits.as_ref().map(|limits| limits.readable_roots.clone()).unwrap_or_default(),
+    };
+    let is_root = Credentials::new(request.caller.as_ref()).is_root();
+    let takers = Vec::from_iter((taker.takes_ownership || view.ctx.limits.is_some() || !is_root).then_some(taker));
+    Ok(copy_for(&takers, source.clone()).ok_or(Errno::EACCES)?)
 }
 
 /// Returns the facts for the list of clones. The shell gives the source a state with the creator, if all ranks know that.

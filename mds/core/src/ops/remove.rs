@@ -7,6 +7,7 @@ use bytes::Bytes;
 use pando_proto::generation::vintage_of;
 use pando_proto::{Errno, Ino};
 
+use crate::clones::replacement::{Unseen, is_remains};
 use crate::cross_subtree::plan::move_to_other_link;
 use crate::data::purge_all;
 use crate::handles::HandleChange;
@@ -18,7 +19,16 @@ use crate::view::View;
 
 /// Refuses a removal in a directory that has left the tree of `top`, unless that is 0 (R128).
 pub(crate) fn check_within(view: &mut View<'_>, top: u64, dir: Ino) -> OpResult<()> {
-    if top == 0 || view.is_below(Ino(top), dir)? { Ok(()) } else { Err(Errno::ESTALE.into()) }
+    if top == 0 {
+        return Ok(());
+    }
+    if !view.is_below(Ino(top), dir)? {
+        return Err(Errno::ESTALE.into());
+    }
+    if is_remains(&*view.ancestor(Ino(top))?) {
+        view.unseen = Unseen::Remains;
+    }
+    Ok(())
 }
 
 /// Removes the name (dir, name) of a file or symlink. The caller removes the dentry.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use pando_proto::mds::{FileKind, RenameMode, RenameRequest, RenameResponse, Target};
 use pando_proto::{Errno, Ino};
 
+use crate::clones::replacement::is_remains;
 use crate::cross_subtree::check;
 use crate::cross_subtree::plan::{self, DentryTarget, MovedName, dentry_target, load_target};
 use crate::data::check_unblocked;
@@ -18,6 +19,7 @@ use crate::view::{MAX_DEPTH, View};
 pub(crate) fn run(view: &mut View<'_>, request: &RenameRequest) -> OpResult<RenameResponse> {
     let mode = RenameMode::try_from(request.mode).map_err(|_| invalid("mode is a RenameMode"))?;
     let who = Credentials::new(request.caller.as_ref());
+    view.admit_clearing(request)?;
     let targets = [request.from.as_ref(), request.to.as_ref()];
     let find_from = |view: &mut View<'_>| find_name(view, who, targets, 0, mode);
     let find_to = |view: &mut View<'_>| find_name(view, who, targets, 1, mode);
@@ -29,6 +31,10 @@ pub(crate) fn run(view: &mut View<'_>, request: &RenameRequest) -> OpResult<Rena
         }
     };
     check_length(&from, Some(&to))?;
+    // R130: a late rename of a clearing would take an entry of the new tree.
+    if is_remains(&to.dir_inode) && !view.sees_old_entries {
+        return Err(Errno::ENOENT.into());
+    }
     let source = from.found.ok_or(Errno::ENOENT)?;
     if to.found.is_some() && mode == RenameMode::NoReplace {
         return Err(Errno::EEXIST.into());

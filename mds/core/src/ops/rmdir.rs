@@ -7,16 +7,24 @@ use pando_proto::mds::{FileKind, RmdirRequest, RmdirResponse};
 
 use super::clone_tree::may_discard;
 use super::remove::{check_within, drop_directory};
+use crate::clones::replacement::{is_remains, remove_remains};
 use crate::cross_subtree::plan::load_target;
 use crate::inode::{Inode, attr, touch_content};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::permission::Credentials;
-use crate::resolve::{End, entry};
+use crate::resolve::{End, entry, find};
 use crate::trash::note_remover;
 use crate::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<RmdirResponse> {
     let who = Credentials::new(request.caller.as_ref());
+    if request.target.as_ref().is_some_and(|target| target.base == request.ino && target.base != 0) {
+        let (ino, inode) = find(view, who, request.target.as_ref(), false)?;
+        if is_remains(&inode) && who.is_root() {
+            note_remover(view, None);
+            return remove_remains(view, ino, &inode).map(|()| RmdirResponse {});
+        }
+    }
     let entry = entry(view, who, request.target.as_ref(), |end| match end {
         End::Base => Errno::EBUSY,
         End::Dot => Errno::EINVAL,

@@ -17,6 +17,7 @@ use crate::inode::{self, Dentry, Inode};
 use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::permission::Credentials;
 use crate::repair::lost_parts::check_whole;
+use crate::snapshots::check_way;
 use crate::view::View;
 
 /// See the [module](self). Each method may stop with missing records. `rest` is the part of the path that follows.
@@ -111,11 +112,13 @@ impl Tree for View<'_> {
     }
 
     fn inode(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {
-        View::inode(self, ino)
+        let inode = View::inode(self, ino)?;
+        self.check_cleared(&inode).map(|()| inode)
     }
 
     fn child(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {
-        View::child(self, ino)
+        let inode = View::child(self, ino)?;
+        self.check_cleared(&inode).map(|()| inode)
     }
 
     fn check(&self, who: Credentials<'_>, inode: &Inode, mask: u32) -> OpResult<()> {
@@ -123,10 +126,13 @@ impl Tree for View<'_> {
     }
 
     fn lookup(&mut self, dir: Ino, inode: &Inode, name: &Bytes, rest: &RemainingPath) -> OpResult<Option<Dentry>> {
-        let found = View::lookup(self, dir, inode, name)?;
-        if name == pando_proto::snapshots::DIRECTORY {
-            crate::snapshots::check_way(self, dir, found.is_some(), remainder(rest))?;
+        if name != pando_proto::snapshots::DIRECTORY {
+            return View::lookup(self, dir, inode, name);
         }
+        // No entry hides the number of a snapshot. So that path needs no look, which would fill a clone.
+        check_way(self, dir, true, remainder(rest))?;
+        let found = View::lookup(self, dir, inode, name)?;
+        check_way(self, dir, found.is_some(), remainder(rest))?;
         Ok(found)
     }
 

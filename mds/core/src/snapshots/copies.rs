@@ -121,7 +121,7 @@ pub fn copy_for(takers: &[Taker], mut inode: Inode) -> Option<Inode> {
             crate::acl::follow_mode(&mut inode);
         }
         if is_dir(&inode) {
-            if let Some(origin) = inode.origin.as_mut().filter(|origin| origin.takers.last() != Some(taker)) {
+            if let Some(origin) = inode.origin.as_mut().filter(|origin| !has_applied(&origin.takers, taker)) {
                 origin.takers.push(taker.clone());
             }
         } else if !is_exact {
@@ -129,4 +129,33 @@ pub fn copy_for(takers: &[Taker], mut inode: Inode) -> Option<Inode> {
         }
     }
     Some(inode)
+}
+
+/// Returns true if a further clone by a taker changes nothing, because only the same user has made clones since its last
+/// one. So the list does not grow with each promotion.
+fn has_applied(takers: &[Taker], taker: &Taker) -> bool {
+    takers.iter().rev().take_while(|earlier| earlier.caller == taker.caller).any(|earlier| earlier == taker)
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_proto::mds::Caller;
+
+    use super::*;
+
+    #[test]
+    fn r130_the_jobs_and_promotions_of_one_user_add_two_takers() {
+        let taker = |uid, takes_ownership| Taker {
+            caller: Some(Caller { uid, ..Caller::default() }),
+            takes_ownership,
+            ..Taker::default()
+        };
+        let dir = Inode { kind: FileKind::Directory.into(), mode: 0o755, entries: 1, ..Inode::default() };
+        let takers_after =
+            |takers: &[Taker]| copy_for(takers, sharing(1, Ino(5), dir.clone())).unwrap().origin.unwrap().takers;
+        let night = [taker(7, true), taker(7, false)];
+        assert_eq!(takers_after(&[night.clone(), night.clone(), night.clone()].concat()), night);
+        let in_turns = [taker(7, true), taker(8, true), taker(7, true)];
+        assert_eq!(takers_after(&in_turns), in_turns);
+    }
 }

@@ -17,6 +17,7 @@ use super::put_pin;
 use super::shown::lasting_ino;
 use crate::Namespace;
 use crate::api::{Context, Outcome};
+use crate::clones::replacement::end_clearing;
 use crate::inode::{Inode, is_dir, unfilled};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::view::View;
@@ -58,6 +59,8 @@ pub enum FillKind {
         /// The number of the first entry.
         first: Ino,
     },
+    /// The slice has no entries. A replaced directory gets its new origin (R130).
+    Cleared,
 }
 
 /// An inode of a slice.
@@ -75,7 +78,7 @@ impl Filling {
         match self.kind {
             FillKind::Copied => self.entries.len() as u64,
             FillKind::Range { descendants, .. } => descendants,
-            FillKind::Derived { .. } => 0,
+            FillKind::Derived { .. } | FillKind::Cleared => 0,
         }
     }
 
@@ -111,6 +114,9 @@ impl Namespace {
 }
 
 fn fill(view: &mut View<'_>, filling: &Filling) -> OpResult<()> {
+    if filling.kind == FillKind::Cleared {
+        return end_clearing(view, filling.dir);
+    }
     // The directory may have been discarded meanwhile.
     let Some(dir) = view.try_inode(filling.dir)?.filter(|dir| unfilled(dir) == Some(&filling.origin)) else {
         return Ok(());

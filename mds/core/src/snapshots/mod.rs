@@ -42,11 +42,12 @@ pub use self::copies::{FurtherName, copy_for, sharing, stand_in_for_names};
 pub(crate) use self::fill::without_origin;
 pub use self::fill::{FillKind, Filling, NewEntry};
 pub use self::index::{
-    DERIVED_STAMP, DerivedNames, IndexCache, IndexedDir, Indexer, NamesRead, derive_inodes, is_indexed,
+    DERIVED_STAMP, DerivedNames, IndexCache, IndexedDir, Indexer, NamesRead, SharedBody, derive_inodes, is_indexed,
 };
 pub use self::numbers::{BY_NUMBER, shown_number};
 pub(crate) use self::places::Places;
 pub use self::reads::{PathRead, SourceRead, has_change_mark, origin_of_top, read_lent};
+pub(crate) use self::records::AtSnapshot;
 pub use self::shown::ShownCache;
 pub(crate) use self::shown::lasting_ino;
 pub use self::slice::{MAX_SLICE_INODES, SliceRead};
@@ -149,6 +150,8 @@ pub struct LastRun {
     pub written_file: Option<Ino>,
     /// The operation changes nothing of that file but its mark (R110).
     pub only_marks: bool,
+    /// The operation moves an entry of a replaced tree out of the way (R130).
+    pub is_clearing: bool,
 }
 
 impl Namespace {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use pando_proto::Ino;
 use pando_proto::mds::{DentryRecord, FileKind, NameVersionRecord, VersionRecord};
 
+use crate::clones::after_clearing;
 use crate::excerpt::{Excerpt, Scan, collect_all, decode_copy};
 use crate::inode::Inode;
 use crate::interrupt::OpResult;
@@ -23,10 +24,11 @@ const PAGE_VERSIONS: usize = 1024;
 
 /// An entry of a directory: its name, and its inode with the number.
 pub(super) type Entry = (Bytes, Ino, Inode);
+type NamedDentry = (Bytes, DentryRecord);
 
 /// The snapshot with this number.
 #[derive(Clone, Copy)]
-pub(super) struct AtSnapshot(pub u32);
+pub(crate) struct AtSnapshot(pub u32);
 
 impl AtSnapshot {
     /// Returns true if a record with this stamp was written before the snapshot.
@@ -39,16 +41,16 @@ impl AtSnapshot {
         if let Some(living) = excerpt.inode(ino)?
             && self.has_seen(living.stamp)
         {
-            return Ok(living);
+            return Ok(if living.replaced.is_some() { Arc::new(after_clearing((*living).clone())) } else { living });
         }
         let page = excerpt.page(Scan::new(ino.shard(), Key::versions_from(ino, self.0), 1))?;
         let version = page.records.first().map(|(_, value)| decode_copy::<VersionRecord>(value)).transpose()?;
         let inode = version.and_then(|version| version.inode).filter(|inode| self.has_seen(inode.stamp));
-        Ok(Arc::new(inode.unwrap_or_else(|| lost_inode(FileKind::Directory))))
+        Ok(Arc::new(inode.map_or_else(|| lost_inode(FileKind::Directory), after_clearing)))
     }
 
     /// Returns the entry of a directory with this name.
-    pub fn entry(self, excerpt: &mut Excerpt, dir: Ino, name: &Bytes) -> OpResult<Option<Entry>> {
+    pub(super) fn entry(self, excerpt: &mut Excerpt, dir: Ino, name: &Bytes) -> OpResult<Option<Entry>> {
         let dentry = match excerpt.record::<DentryRecord>(Key::Dentry(dir, name.clone()))? {
             Some(living) if self.has_seen(living.stamp) => Some(living),
             _ => self.earlier_dentry(excerpt, dir, name, 0)?,
@@ -73,13 +75,26 @@ impl AtSnapshot {
 
     /// Returns up to `limit` entries of a directory after a name. If more may follow, also returns the name after which
     /// they begin. A page can be empty although more follow.
-    pub fn entries(
+    pub(super) fn entries(
         self,
         excerpt: &mut Excerpt,
         dir: Ino,
         after: &[u8],
         limit: usize,
     ) -> OpResult<(Vec<Entry>, Option<Bytes>)> {
+        let (names, next) = self.names(excerpt, dir, after, limit)?;
+        let entries = names.into_iter().map(|(name, dentry)| self.entry_of(excerpt, &name, dentry));
+        Ok((collect_all(entries)?, next))
+    }
+
+    /// Does as [`Self::entries`], and reads no inode.
+    pub fn names(
+        self,
+        excerpt: &mut Excerpt,
+        dir: Ino,
+        after: &[u8],
+        limit: usize,
+    ) -> OpResult<(Vec<NamedDentry>, Option<Bytes>)> {
         // 1. A page of the living names. Unless it is the last one, nothing is known beyond its last name.
         let living = excerpt.page(Scan::new(dir.shard(), Key::dentries_after(dir, after), limit))?;
         let mut last = match living.records.last() {
@@ -120,10 +135,8 @@ impl AtSnapshot {
         if names.len() > limit {
             last = names.keys().nth(limit - 1).copied().cloned();
         }
-
-        // 4. The inodes.
-        let entries = names.into_iter().take(limit).map(|(name, dentry)| self.entry_of(excerpt, name, dentry));
-        Ok((collect_all(entries)?, last.map(|name| Bytes::copy_from_slice(&name))))
+        let names = names.into_iter().take(limit).map(|(name, dentry)| (name.clone(), dentry));
+        Ok((names.collect(), last.map(|name| Bytes::copy_from_slice(&name))))
     }
 
     /// Reads the inode of a name. The stand-in for a lost inode gets the kind of its name.

@@ -12,6 +12,7 @@
 //! | `snapshot_pass` | [`SnapshotPass`]: the order of the stages |
 //! | `probe` | [`Probe`]: the further records that a decision needs |
 //! | `pins`, `census` | the snapshots and lent contents that clones still need |
+//! | `sharing` | the parts of closed snapshots that clones still share |
 //! | `versions` | the versions that nobody reads, and their contents |
 //! | `indexes` | [`IndexSweep`]: the indexes that have ended |
 //! | `holdings` | the space that snapshots hold |
@@ -25,6 +26,7 @@ mod pins;
 mod probe;
 mod progress;
 mod schedules;
+mod sharing;
 mod shortage;
 mod snapshot_pass;
 #[cfg(test)]

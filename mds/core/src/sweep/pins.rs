@@ -12,6 +12,8 @@ use pando_proto::{Error, Ino};
 use super::census::PinCensus;
 use super::versions::readers_of;
 use crate::check::inode_in;
+use crate::clones::after_clearing;
+use crate::inode::is_dir;
 use crate::pipeline::redo::decode_record;
 use crate::records::{Key, Pin, VersionKind};
 
@@ -24,8 +26,10 @@ pub(super) struct PinUse {
     pub pin: Pin,
     /// Some state of an inode has its origin in the snapshot of the pin.
     pub is_in_use: bool,
-    /// The pin is in use, and further records would add nothing.
-    pub is_decided: bool,
+    /// The pin is in use, and keeps its snapshot.
+    is_decided: bool,
+    /// For a trace: the inodes that the states share, each with true for a directory (R131).
+    pub origins: Option<Vec<(Ino, bool)>>,
     /// The first inode of the clone, and its living inode that has the origin.
     clone: Option<(Ino, Ino)>,
     /// The snapshots that read versions with the origin.
@@ -34,15 +38,31 @@ pub(super) struct PinUse {
 }
 
 impl PinUse {
-    pub fn new(pin: Pin) -> Self {
-        Self { pin, is_in_use: false, is_decided: false, clone: None, readers: BTreeSet::new(), lent: BTreeSet::new() }
+    pub fn new(pin: Pin, wants_origins: bool) -> Self {
+        Self {
+            pin,
+            is_in_use: false,
+            is_decided: false,
+            origins: wants_origins.then(Vec::new),
+            clone: None,
+            readers: BTreeSet::new(),
+            lent: BTreeSet::new(),
+        }
+    }
+
+    /// Returns true if further records would add nothing.
+    pub fn knows_enough(&self) -> bool {
+        self.is_decided && self.origins.is_none()
     }
 
     /// Takes a record in the range of the pin.
     pub fn note(&mut self, map: &ClusterMap, key: &Key, value: &Bytes) -> Result<(), Error> {
-        let origin = inode_in(key, value)?.and_then(|inode| inode.origin);
-        let Some(origin) = origin.filter(|origin| origin.snapshot == self.pin.snapshot) else { return Ok(()) };
+        let Some(inode) = inode_in(key, value)?.map(after_clearing) else { return Ok(()) };
+        let Some(origin) = inode.origin.as_deref().filter(|it| it.snapshot == self.pin.snapshot) else { return Ok(()) };
         self.is_in_use = true;
+        if let Some(origins) = &mut self.origins {
+            origins.push((Ino(origin.ino), is_dir(&inode)));
+        }
         // Each state may share another lent content, so all of them are read.
         if self.pin.snapshot == 0 {
             self.lent.insert((Ino(origin.ino), origin.vintage));
@@ -60,7 +80,7 @@ impl PinUse {
             }
             Key::Inode(ino) => {
                 let first = if origin.clone == 0 { ino } else { Ino(origin.clone) };
-                self.clone = Some((first, ino));
+                self.clone.get_or_insert((first, ino));
                 self.is_decided = true;
             }
             // A saved inode, a lent content, or a version that is newer than the map, so that its readers are not known.

@@ -34,6 +34,7 @@ pub struct Probe {
 impl Probe {
     pub(super) fn new(finding: Finding) -> Self {
         let (first, count, limit) = match &finding {
+            Finding::Pin(usage) if usage.origins.is_some() => (usage.pin.first, usage.pin.count, PAGE_RECORDS),
             Finding::Pin(usage) => (usage.pin.first, usage.pin.count, FIRST_PIN_PAGE_RECORDS),
             Finding::File(states) => (states.ino, 1, PAGE_RECORDS),
         };
@@ -57,7 +58,7 @@ impl Probe {
                 Finding::File(states) => states.note(map, &key, &value)?,
                 Finding::Pin(usage) => {
                     usage.note(map, &key, &value)?;
-                    if usage.is_decided {
+                    if usage.knows_enough() {
                         self.scans.clear();
                         return Ok(());
                     }

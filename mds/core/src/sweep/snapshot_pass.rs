@@ -1,6 +1,6 @@
 //! One pass over the pins and the versions, as a sequence of stages (R108).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -12,7 +12,8 @@ use pando_proto::{Epoch, Error, Ino, ShardId};
 use super::holdings::{self, UnnamedKeeper};
 use super::pins::{PinUse, Pins};
 use super::probe::{Finding, Probe};
-use super::versions::{FileStates, is_name_read, is_read};
+use super::sharing::{Shared, Trace, hash_of};
+use super::versions::{FileStates, ends_early, is_name_read, is_read, may_end_early, readers_of};
 use super::{Batch, Page, Plan, Step};
 use crate::excerpt::{Excerpt, collect_all, for_shell};
 use crate::inode::{encode, is_file};
@@ -30,6 +31,8 @@ pub enum Stage {
     Sweep(Bytes, Bytes),
     /// Wait for each map that the mons have committed.
     AwaitNewestMap,
+    /// Call [`SnapshotPass::walk_shared`] until that returns true.
+    WalkShared,
     /// Give these clones to [`SnapshotPass::name_keepers`].
     NameKeepers(Vec<UnnamedKeeper>),
     /// Commit the new holdings.
@@ -41,7 +44,11 @@ pub enum Stage {
 pub(super) enum Position {
     Settle,
     Pins,
+    SettleAgain,
+    NewPins,
     AwaitNewestMap,
+    WalkShared,
+    Indexes,
     Versions,
     NameKeepers,
     StoreHoldings,
@@ -68,6 +75,20 @@ pub struct SnapshotPass {
     pub(super) stored_holdings: Option<HoldingsRecord>,
     pub(super) pins: Pins,
     pub(super) found: Found,
+    /// The search for what clones share, and the sum of the origins if the last search is still true for that (R131).
+    pub(super) trace: Trace,
+    pub(super) traced_origins: Option<u64>,
+    /// The result of an earlier search, whose last readers have no tokens any more.
+    pub(super) shared: Option<Shared>,
+}
+
+/// The versions that only the clones of closed snapshots keep (R131).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Leftovers {
+    /// These snapshots.
+    pub snapshots: BTreeSet<u32>,
+    /// A sum that changes with the versions.
+    digest: u64,
 }
 
 /// The results of the stages so far.
@@ -83,8 +104,34 @@ pub(super) struct Found {
     /// Some content is lent.
     pub has_lent: bool,
     holdings: HoldingsRecord,
+    /// The closed snapshots that the pins need.
+    kept: BTreeSet<u32>,
+    pub leftovers: Leftovers,
+    /// No result of an earlier trace waits, and the map allows one.
+    pub may_trace: bool,
+    /// The sum of the origins, if it is not that of the last trace.
+    pub origins: Option<u64>,
+    /// The walk of the trace has reached its end.
+    pub has_traced: bool,
     /// The first failure of a stage.
     pub error: Option<Error>,
+}
+
+impl Found {
+    pub fn new(may_trace: bool) -> Self {
+        Self { may_trace, ..Self::default() }
+    }
+
+    /// Notes a version that stays, if a trace could free it.
+    fn note_leftover(&mut self, map: &ClusterMap, ino: Ino, until: u32, version: &VersionRecord) {
+        let readers = || readers_of(map, until, version).map(|reader| reader.number);
+        if may_end_early(version) && readers().all(|number| self.kept.contains(&number)) {
+            for number in readers() {
+                self.leftovers.snapshots.insert(number);
+                self.leftovers.digest = self.leftovers.digest.wrapping_add(hash_of(number, ino));
+            }
+        }
+    }
 }
 
 impl SnapshotPass {
@@ -97,9 +144,11 @@ impl SnapshotPass {
     pub fn stage(&self) -> Option<Stage> {
         let sweep = |(start, end)| Stage::Sweep(start, end);
         Some(match self.position {
-            Position::Settle => Stage::Settle,
-            Position::Pins => sweep(Key::pins()),
+            Position::Settle | Position::SettleAgain => Stage::Settle,
+            Position::Pins | Position::NewPins => sweep(Key::pins()),
             Position::AwaitNewestMap => Stage::AwaitNewestMap,
+            Position::WalkShared => Stage::WalkShared,
+            Position::Indexes => sweep(Key::indexes()),
             Position::Versions => sweep(Key::versions()),
             Position::NameKeepers => {
                 Stage::NameKeepers(holdings::keepers_to_name(&self.found.holdings, &self.pins.clones))
@@ -123,13 +172,32 @@ impl SnapshotPass {
             }
             Position::Pins => {
                 self.found.has_all_pins = is_done;
-                if is_done && self.found.is_settled { Position::AwaitNewestMap } else { Position::Versions }
+                if is_done && self.found.is_settled { self.after_pins() } else { Position::Versions }
+            }
+            Position::SettleAgain if is_done => {
+                self.trace.begin_search();
+                Position::NewPins
+            }
+            Position::NewPins if is_done && self.trace.end_search() => Position::SettleAgain,
+            Position::SettleAgain | Position::NewPins => {
+                self.trace.retain(|_| is_done);
+                Position::AwaitNewestMap
+            }
+            Position::WalkShared | Position::Indexes => {
+                self.found.has_traced = self.position == Position::WalkShared && is_done;
+                Position::Versions
             }
             _ if !is_done => Position::End,
             Position::AwaitNewestMap => {
                 // No rank has issued a token for an unused content under a later map than this one.
                 self.found.unused_at = Some(epoch);
-                Position::Versions
+                if !self.trace.is_empty() {
+                    Position::WalkShared
+                } else if self.shared.is_some() {
+                    Position::Indexes
+                } else {
+                    Position::Versions
+                }
             }
             Position::Versions => {
                 self.found.has_all_versions = true;
@@ -148,6 +216,23 @@ impl SnapshotPass {
         };
     }
 
+    /// Goes on with the trace, unless the last one has had the same origins and versions.
+    fn after_pins(&mut self) -> Position {
+        let kept = BTreeSet::from_iter(self.kept_and_unused().0);
+        let is_new = self.traced_origins != Some(self.trace.digest);
+        self.found.origins = Some(self.trace.digest).filter(|_| is_new);
+        self.trace.retain(|number| is_new && kept.contains(&number));
+        self.found.kept = kept;
+        if self.trace.is_empty() { Position::AwaitNewestMap } else { Position::SettleAgain }
+    }
+
+    /// Makes a round of the walk through what clones share. Returns true at its end. This is a reader of an [`Excerpt`].
+    ///
+    /// Errors: a record cannot be read.
+    pub fn walk_shared(&mut self, excerpt: &mut Excerpt) -> Result<Option<bool>, Error> {
+        self.trace.walk(excerpt)
+    }
+
     /// Returns the closed snapshots that the pins need, and the others.
     pub(super) fn kept_and_unused(&self) -> (Vec<u32>, Vec<u32>) {
         let open = self.map.all_snapshots().filter(|it| self.map.is_open(it)).map(|it| it.number);
@@ -155,29 +240,44 @@ impl SnapshotPass {
         self.closed.iter().partition(|number| needed.contains(number))
     }
 
-    /// Sorts the records of a page of pins or of versions.
+    /// Sorts the records of a page of pins, of indexes or of versions.
     pub fn examine(&mut self, shard: ShardId, page: Page) -> PageWork {
         let mut work = PageWork { probes: Vec::new(), plan: Plan::new(shard) };
         let records = &mut work.plan.records;
         let mut files = BTreeMap::<Ino, FileStates>::new();
+        let untraced = Shared::default();
+        let shared = self.shared.as_ref().unwrap_or(&untraced);
         for (key, value) in page {
             match Key::decode(shard, &key) {
-                Some(Key::Pin(pin)) => work.probes.push(Probe::new(Finding::Pin(PinUse::new(pin)))),
-                Some(Key::NameVersion(_, _, until)) => {
+                Some(Key::Pin(pin)) => {
+                    let wants_origins = self.trace.takes_pin(pin);
+                    if wants_origins || self.position == Position::Pins {
+                        work.probes.push(Probe::new(Finding::Pin(PinUse::new(pin, wants_origins))));
+                    }
+                }
+                Some(Key::Index(source, _)) => {
+                    // A walk that is under way relies on the heads that it has stored.
+                    let is_written = self.map.wanted_indexes().iter().any(|it| it.snapshot == source.snapshot);
+                    if !is_written && !shared.may_have(source.snapshot, source.dir) {
+                        records.deletes.push(key);
+                    }
+                }
+                Some(Key::NameVersion(dir, _, until)) => {
                     let Ok(version) = decode_record(&value) else { continue };
-                    if !is_name_read(&self.map, until, version) {
+                    if !is_name_read(&self.map, shared, dir, until, version) {
                         records.deletes.push(key);
                     }
                 }
                 Some(Key::Version(ino, kind)) => {
                     let Ok(version) = decode_record::<VersionRecord>(&value) else { continue };
-                    if !is_read(&self.map, kind, &version) {
+                    if !is_read(&self.map, kind, &version) || ends_early(&self.map, shared, ino, kind, &version) {
                         records.deletes.push(key);
                         if let Some(inode) = version.inode.filter(is_file) {
-                            files.entry(ino).or_insert_with(|| FileStates::new(ino)).add_unread(&inode);
+                            files.entry(ino).or_insert_with(|| FileStates::new(ino)).add_unread(kind, &inode);
                         }
                     } else if let VersionKind::Until(until) = kind {
                         holdings::count(&mut self.found.holdings, &self.map, until, &version);
+                        self.found.note_leftover(&self.map, ino, until, &version);
                     } else if let VersionKind::Lent(vintage) = kind {
                         self.found.has_lent = true;
                         if let Some(epoch) = self.newly_unused(ino, vintage, &version) {
@@ -216,7 +316,13 @@ impl SnapshotPass {
             );
             match probe.finding {
                 Finding::File(states) => states.free_contents(&mut plan),
-                Finding::Pin(usage) => {
+                Finding::Pin(mut usage) => {
+                    for (ino, is_dir) in usage.origins.take().into_iter().flatten() {
+                        self.trace.add(usage.pin.snapshot, ino, is_dir);
+                    }
+                    if self.position == Position::NewPins {
+                        continue;
+                    }
                     if !usage.is_in_use {
                         plan.records.deletes.push(Key::Pin(usage.pin).encode());
                     }

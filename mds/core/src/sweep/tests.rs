@@ -148,6 +148,7 @@ impl Rig {
     fn run_stage(&mut self, map: &ClusterMap, pass: &mut SnapshotPass, stage: Stage) -> Result<(), Error> {
         match stage {
             Stage::Settle | Stage::AwaitNewestMap => {}
+            Stage::WalkShared => unreachable!("the map has no feature level"),
             Stage::Sweep(start, end) => {
                 let mut work = pass.examine(SHARD, self.scan(start, end, usize::MAX).0);
                 for probe in &mut work.probes {

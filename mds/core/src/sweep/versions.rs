@@ -13,9 +13,10 @@ use pando_proto::mon::Snapshot;
 use pando_proto::osd::ThinRequest;
 use pando_proto::{Epoch, Error, Ino};
 
+use super::sharing::Shared;
 use super::{Plan, Thinning};
 use crate::check::inode_in;
-use crate::inode::Inode;
+use crate::inode::{Inode, is_dir};
 use crate::pipeline::redo::decode_record;
 use crate::placement::stored_body;
 use crate::records::{Key, VersionKind};
@@ -41,9 +42,35 @@ fn has_reader(map: &ClusterMap, until: u32, (stamp, tops): (u32, &[u64])) -> boo
     map.snapshots.as_ref().is_none_or(|snapshots| snapshots.is_read(stamp, until, tops))
 }
 
-/// Returns true if the version of a name has to stay.
-pub(super) fn is_name_read(map: &ClusterMap, until: u32, version: NameVersionRecord) -> bool {
-    has_reader(map, until, (version.dentry.unwrap_or_default().stamp, &version.readers.unwrap_or_default().tops))
+/// Returns true if only closed snapshots read a record, and no clone shares its inode in any of them (R131).
+fn is_unshared(map: &ClusterMap, shared: &Shared, ino: Ino, until: u32, (stamp, tops): (u32, &[u64])) -> bool {
+    let Some(snapshots) = map.snapshots.as_ref().filter(|snapshots| until <= snapshots.last_number) else {
+        return false;
+    };
+    !snapshots.readers(stamp, until, tops).any(|reader| shared.may_have(reader.number, ino))
+}
+
+/// Returns true if the version of a name in a directory has to stay.
+pub(super) fn is_name_read(map: &ClusterMap, shared: &Shared, dir: Ino, until: u32, name: NameVersionRecord) -> bool {
+    !is_unshared(
+        map,
+        shared,
+        dir,
+        until,
+        (name.dentry.unwrap_or_default().stamp, &name.readers.unwrap_or_default().tops),
+    )
+}
+
+/// Returns true if a version may end before the closed snapshots that read it. A filled directory keeps no content, and the
+/// right to a hard link may depend on it (R122).
+pub(super) fn may_end_early(version: &VersionRecord) -> bool {
+    version.inode.as_ref().is_some_and(|inode| !is_dir(inode) || inode.origin.is_some() || inode.replaced.is_some())
+}
+
+/// Returns true if snapshots read the version of an inode, and yet it need not stay.
+pub(super) fn ends_early(map: &ClusterMap, shared: &Shared, ino: Ino, kind: VersionKind, it: &VersionRecord) -> bool {
+    let VersionKind::Until(until) = kind else { return false };
+    may_end_early(it) && is_unshared(map, shared, ino, until, stamp_and_tops(it))
 }
 
 /// Returns true if the version of an inode has to stay, with its content.
@@ -72,6 +99,8 @@ pub(super) struct FileStates {
     read_vintages: Vec<u32>,
     /// The bodies of the unread versions in the page, as far as no other state has them.
     unread_bodies: BTreeSet<Key>,
+    /// The unread versions in the page. Closed snapshots may still have them (R131).
+    unread: Vec<VersionKind>,
 }
 
 impl FileStates {
@@ -80,7 +109,8 @@ impl FileStates {
     }
 
     /// Takes an unread version in the page. All of these come before the first call of [`Self::note`].
-    pub fn add_unread(&mut self, inode: &Inode) {
+    pub fn add_unread(&mut self, kind: VersionKind, inode: &Inode) {
+        self.unread.push(kind);
         let body = stored_body(self.ino, inode);
         self.has_content |= inode.max_size > 0 || body.is_some();
         self.unread_bodies.extend(body);
@@ -94,7 +124,7 @@ impl FileStates {
             let Some(inode) = &version.inode else { return Ok(()) };
             // The unread versions of later pages may know of objects in further placement groups.
             self.add_objects(inode);
-            if is_read(map, kind, &version) {
+            if is_read(map, kind, &version) && !self.unread.contains(&kind) {
                 self.keep_body(inode);
                 if inode.home() == DataHome::Objects && inode.origin.is_none() {
                     self.read_vintages.push(vintage_of(inode.generation));

@@ -114,7 +114,7 @@ impl Ledger {
             let before = cache.peek_stored(staged.ino).filter(|_| !change.arrived.contains(&staged.ino));
             let after = staged.inode.as_deref();
             // The step sets the totals of an origin whenever it stores the record of the directory.
-            let changes_origin = before.and_then(unfilled).is_some();
+            let changes_origin = before.and_then(unfilled).or(after.and_then(unfilled)).is_some() && before.is_some();
             if staged.is_new_dir || changes_origin || before.is_some_and(is_dir) && after.is_none_or(|inode| inode.dead)
             {
                 self.note(batch, |changes| {

@@ -44,6 +44,8 @@ impl Namespace {
         let growth = match outcome {
             Outcome::CrossSubtree(op, _) if op.refusal.is_none() => return self.check_quotas_for_transaction(map, op),
             _ if self.quota_rooms(map).next().is_none() => return Ok(()),
+            // R130: the replaced tree ceases to count.
+            _ if matches!(op, Op::CloneTree(request) if request.replaces.is_some()) => return Ok(()),
             Outcome::Done(Done { result: Ok(_), change, .. }) => self.growth(client, op, change.as_ref()),
             // R106: a shared content begins to count when it is copied. The copies under way need their room too.
             Outcome::NeedSpill(ino) if self.growth_by_copies([*ino]).bytes > 0 => {

@@ -227,7 +227,10 @@ impl Step<'_> {
             self.staged.insert(key, None);
             return Ok(());
         };
-        let child = self.view.lookup(dir, &inode, &name)?.filter(|dentry| dentry.kind == FileKind::Directory);
+        // R130: the name may be one of a replaced tree. The totals of the origin have all names that are not stored.
+        let may_be_stored = unfilled(&inode).is_none_or(|origin| name <= origin.after);
+        let dentry = if may_be_stored { self.view.lookup(dir, &inode, &name)? } else { None };
+        let child = dentry.filter(|dentry| dentry.kind == FileKind::Directory);
         let own_child = child.filter(|child| self.view.foreign_root(child.ino).is_none());
         let of_own_child = own_child.map(|child| self.record(child.ino)).transpose()?;
         let before = stored?.filter(|stored| stored.since == record.since).and_then(|stored| stored.totals);

@@ -14,11 +14,12 @@ use crate::api::{Change, Write};
 use crate::cache::names::State;
 use crate::cache_delta::CacheDelta;
 use crate::clones;
+use crate::clones::replacement::Unseen;
 use crate::inode::{self, Inode, encode, is_file};
 use crate::placement::stored_body;
 use crate::records::{FORMAT, Key, VersionKind};
 use crate::repair::lost_bytes;
-use crate::snapshots::{Coverage, leftover};
+use crate::snapshots::{Coverage, is_linked, leftover};
 
 /// Stages the mark of each watched snapshot that may read the version of an inode (R129). A change of a name also changes
 /// its directory.
@@ -66,6 +67,9 @@ impl View<'_> {
         }
         let stamp = coverage.stamp;
         for staged in &mut memory.inodes {
+            if self.unseen == Unseen::RemainsAndRoot && staged.ino == self.root() {
+                continue;
+            }
             let stored = self.ns.cache.peek_stored(staged.ino).filter(|_| !memory.arrived.contains(&staged.ino));
             let mut generation = 0;
             if let Some((stored, readers)) =
@@ -80,7 +84,10 @@ impl View<'_> {
                 let subtree = if readers.tops.is_empty() { self.ns.config.subtree.0 } else { 0 };
                 let version =
                     VersionRecord { inode: Some(earlier), readers: Some(readers), subtree, ..Default::default() };
-                mark_watched(&mut self.records, coverage, staged.ino, &version);
+                // A file in remains may have a further name that a path leads to.
+                if self.unseen == Unseen::Nothing || is_linked(stored) {
+                    mark_watched(&mut self.records, coverage, staged.ino, &version);
+                }
                 self.records.push((Key::Version(staged.ino, VersionKind::Until(stamp)), Some(encode(&version))));
                 generation = if is_file(stored) { with_vintage(0, vintage_of(stored.generation) + 1) } else { 0 };
             }

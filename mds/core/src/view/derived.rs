@@ -27,8 +27,9 @@ pub(crate) fn as_leased(inode: &Inode) -> Cow<'_, Inode> {
     if is_derived(inode) {
         leased.to_mut().stamp = 0;
     }
-    if inode.clone_state.is_some() {
+    if inode.clone_state.is_some() || inode.replaced.is_some() {
         leased.to_mut().clone_state = None;
+        leased.to_mut().replaced = None;
     }
     if range_of(inode).is_some() {
         leased.to_mut().origin = None;

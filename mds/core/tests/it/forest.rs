@@ -14,6 +14,7 @@ mod map;
 mod paths;
 mod random;
 mod reads;
+mod replacements;
 mod run;
 mod snapshots;
 mod subtrees;
@@ -93,6 +94,8 @@ pub struct Forest {
     trash: trash::Trashes,
     /// The top directories of the clones in the model, each with its end.
     clones: BTreeMap<Id, Option<clone_ends::End>>,
+    /// The replaced trees in the model, by the directories of their remains.
+    remains: BTreeMap<Ino, replacements::Remains>,
     /// The last content that was lent.
     lent: Option<clones::Lent>,
     /// The limits of the clients, if they have any.
@@ -137,6 +140,7 @@ impl Forest {
             sweep: sweep::Sweep::default(),
             trash: trash::Trashes::default(),
             clones: BTreeMap::new(),
+            remains: BTreeMap::new(),
             lent: None,
             limits: None,
             slice_inodes: 512,

@@ -433,7 +433,7 @@ pub fn check_store(store: &Store, model: &Model, objects: &Objects) {
             assert_eq!(left.remove(&Key::CloneEnd(ino).encode()).is_some(), state.end.is_some(), "R128");
         }
         check_record(&record, model, id);
-        assert!(!record.dead);
+        assert!(!record.dead && record.replaced.is_none());
         // The intent of a spill that a restart has interrupted stays until the next write of the inode. Without a `p/`
         // record it has no effect.
         assert!(record.spill_generation == 0 || record.home() == DataHome::Inline);

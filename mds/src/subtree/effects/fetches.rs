@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use pando_mds_core::api::Fetch;
-use pando_mds_core::records::Key;
 use pando_proto::{Error, Reason};
 use smallvec::SmallVec;
 
@@ -75,14 +74,10 @@ impl Subtree {
         for effect in effects {
             match effect {
                 FetchEffect::Get(shard, keys) => {
-                    let getting = self.deps.backends.records.get(shard, keys.iter().map(Key::encode).collect());
-                    let deps = Rc::clone(&self.deps);
+                    let bodies = keys.iter().map(|key| self.namespace.shared_body(key)).collect();
+                    let getting = Rc::clone(&self.deps.indexes).get(self.deps.maps.clone(), shard, keys, bodies);
                     self.tasks.spawn(async move {
-                        let reading = async {
-                            let mut values = getting.await?;
-                            deps.indexes.add_derived(&deps.maps.current(), &keys, &mut values).await.map(|()| values)
-                        };
-                        let values = reading.await;
+                        let (keys, values) = getting.await;
                         Event::Fetched(FetchResult::of_get(keys, values))
                     });
                 }

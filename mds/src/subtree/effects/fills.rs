@@ -7,6 +7,7 @@ use pando_mds_core::api::{Done, Outcome};
 use pando_proto::mds::Origin;
 use pando_proto::{Errno, Error, Ino};
 
+use crate::snapshots::clear;
 use crate::subtree::actor::Subtree;
 use crate::subtree::fills::{FillEffect, FillEvent, Fills};
 use crate::subtree::job::{Job, Work};
@@ -45,6 +46,10 @@ impl Subtree {
     }
 
     fn read_slice(&mut self, dir: Ino, origin: Origin) {
+        if let Some(clearing) = self.namespace.clearing_of(dir) {
+            let clearing = clear(self.deps.backends.clone(), self.deps.maps.clone(), self.own.subtree, clearing);
+            return self.tasks.spawn(async move { Event::Fill(dir, FillEvent::Read(clearing.await.map(Box::new))) });
+        }
         let needs_index = self.namespace.lacks_room_for_fill(&self.view.map, dir);
         let may_copy = self.namespace.check_quotas_for_fill(&self.view.map, dir).is_ok();
         let patience = if may_copy { INDEX_WAIT_BEFORE_COPY } else { INDEX_WAIT_BEFORE_REFUSAL };

@@ -140,8 +140,8 @@ impl Subtree {
     /// Parks a job after a takeover, until the exclusive leases are known again (R36). Returns the job if it may run.
     pub(in crate::subtree) fn wait_for_holders(&mut self, job: Job) -> Option<Job> {
         match &job.work {
-            // R105: no transaction begins while a cut holds changes.
-            Work::Prepare(_) if self.cuts.is_holding() => self.reply_busy(job),
+            // R105, R130: no transaction begins while changes are held.
+            Work::Prepare(_) if self.cuts.is_holding() || self.cuts.replacements.is_running() => self.reply_busy(job),
             _ if !self.leases.awaits_holders() => return Some(job),
             // A client registers its open files before it names its leases.
             Work::Operation(Operation { op: Some(Op::Reclaim(_)) })

@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use actix::Addr;
 use pando_cluster_map::ClusterMap;
+use pando_mds_core::clones::check_without_remains;
+use pando_mds_core::pipeline::redo::decode_record;
+use pando_mds_core::records::Key;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{Operation, SetAttrRequest, StatRequest, Target};
@@ -12,6 +15,7 @@ use pando_proto::mon::MergeSubtreeRequest;
 use pando_proto::{Epoch, Error, Reason, SubtreeId};
 
 use super::{ChangeRefused, FreezeGuard, NODES_PER_SLICE, OwnershipChange, StateAfterRefusal};
+use crate::background::within_page_time;
 use crate::command::CommandReply;
 use crate::results::{error_of, is_error, not_served};
 use crate::subtree::{Call, CheckCounted, CheckKept, MapChanged, Release, Released, Subtree, ask};
@@ -60,10 +64,12 @@ impl OwnershipChange {
         let parent_epoch = map.subtrees.get(&parent).map_or(Epoch(0), |parent| parent.epoch);
         // R15: the inode of the root gets its name in this map before the subtree is frozen.
         let _ = self.address.send(MapChanged(Arc::clone(&map))).await;
+        self.check_without_remains().await?;
         if map.cover_lost_by_merge(self.own.subtree) > 0 {
             self.keep_empty_root().await?;
         }
         let child_guard = FreezeGuard::new(&self.address, true).await?;
+        self.check_without_remains().await?;
         ask(&self.address, CheckCounted).await??;
         let kept_through = ask(&self.address, CheckKept).await?;
         if self.context.deps.map.current().cover_lost_by_merge(self.own.subtree) > kept_through {
@@ -112,6 +118,17 @@ impl OwnershipChange {
                 Err(error)
             }
         }
+    }
+
+    /// Refuses the merge while the root has the remains of a replaced tree (R130). The cache may lack the root.
+    async fn check_without_remains(&self) -> Result<(), Error> {
+        let deps = &self.context.deps;
+        if !deps.map.current().has_ending_clones() {
+            return Ok(());
+        }
+        let root = Key::Inode(self.own.root);
+        let found = within_page_time(deps.backends.records.get(root.shard(), vec![root.encode()])).await?;
+        found.iter().flatten().try_for_each(|value| check_without_remains(&decode_record(value)?))
     }
 
     /// Stores a version of the root for the snapshots that do not cover the parent. Only an empty subtree can be merged

@@ -6,6 +6,7 @@ mod clones;
 mod cuts;
 mod indexes;
 mod old_sessions;
+mod replacements;
 mod sweep;
 mod versions;
 mod workspaces;

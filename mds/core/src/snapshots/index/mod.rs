@@ -27,7 +27,7 @@ use pando_proto::acl::ACCESS_XATTR;
 use pando_proto::mds::{IndexHead, Origin, Taker};
 
 pub use self::build::Indexer;
-pub use self::cache::IndexCache;
+pub use self::cache::{IndexCache, SharedBody};
 pub(super) use self::read::{DerivedDir, IndexRead};
 pub use self::read::{DerivedNames, NamesRead, derive_inodes, is_indexed};
 use super::copy_for;

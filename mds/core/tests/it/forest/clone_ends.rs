@@ -31,7 +31,7 @@ pub struct End {
 }
 
 impl Forest {
-    fn path_of_id(&self, id: Id) -> Option<String> {
+    pub(super) fn path_of_id(&self, id: Id) -> Option<String> {
         self.model.paths_below(ROOT).into_iter().find(|(_, other)| *other == id).map(|(path, _)| path)
     }
 
@@ -74,7 +74,7 @@ impl Forest {
     }
 
     /// Returns the clones whose records `t/3` are due at a time.
-    fn due_clones(&mut self, wall: i64) -> Vec<Ino> {
+    pub(super) fn due_clones(&mut self, wall: i64) -> Vec<Ino> {
         self.flush_all();
         let now = Moment { wall, boottime: Duration::ZERO };
         let due_in = |shard| {

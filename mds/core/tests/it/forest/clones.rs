@@ -52,6 +52,9 @@ impl Forest {
 
     /// Gives a cloned directory its next slice.
     pub(super) fn fill(&mut self, subtree: SubtreeId, dir: Ino) {
+        if self.clear(subtree, dir, usize::MAX) {
+            return;
+        }
         let Some(origin) = self.at(subtree).ns.origin_of(dir).cloned() else { return };
         let map = Arc::clone(&self.at(subtree).map);
         let mut slice = SliceRead::new(dir, origin, self.slice_inodes);

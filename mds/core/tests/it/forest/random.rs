@@ -110,7 +110,7 @@ impl Forest {
         }
     }
 
-    fn step(&mut self, step: Step) {
+    pub(super) fn step(&mut self, step: Step) {
         self.now += 1;
         let (now, uid, x) = (self.now, step.uid, step.x);
         let [path, other] = &[step.a, step.b].map(|number| path_of(&self.model, number));

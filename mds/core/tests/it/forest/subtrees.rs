@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use pando_mds_core::api::{Fetch, Located};
+use pando_mds_core::clones::check_without_remains;
+use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_mds_core::{Config, Namespace, SubtreeBounds};
 use pando_proto::mds::{CacheItem, OrphanRecord, Target};
@@ -176,6 +178,11 @@ impl Forest {
     pub fn merge(&mut self, child: SubtreeId, warm: Warmth) -> bool {
         let Some((parent, _)) = self.map[&child].parent else { return false };
         if self.map.values().any(|entry| entry.parent.is_some_and(|(above, _)| above == child)) {
+            return false;
+        }
+        self.flush(child);
+        let root = decode_record(&self.store[&Key::Inode(self.map[&child].root).encode()]).unwrap();
+        if check_without_remains(&root).is_err() {
             return false;
         }
         self.flush(parent);

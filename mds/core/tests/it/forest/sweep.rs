@@ -5,15 +5,17 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_mds_core::records::Key;
+use pando_mds_core::check::inode_in;
+use pando_mds_core::records::{Key, VersionKind};
 use pando_mds_core::sweep::{Batch, PageWork, Progress, SnapshotPass, Stage, Step, TrashPass};
+use pando_proto::mds::FileKind;
 use pando_proto::mon::ForgetSnapshots;
 use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::{Error, Reason, ShardId};
 
 use super::Forest;
 use super::snapshots::change_of;
-use crate::rig::{read_page, stored_key};
+use crate::rig::{key_of, read_page, stored_key};
 
 /// The rest of a range in all shards, and the steps for its last page.
 #[derive(Default)]
@@ -112,6 +114,12 @@ impl Forest {
                     result = Err(failure());
                 }
             }
+            Some(Stage::WalkShared) => {
+                if !self.read_pool(&Arc::clone(pass.map()), |it| pass.walk_shared(it.excerpt)).unwrap() {
+                    self.sweep.pass = Some(pass);
+                    return false;
+                }
+            }
             Some(Stage::StoreHoldings(batch)) => self.run_step(Step::Commit(batch)),
             Some(Stage::AwaitNewestMap | Stage::NameKeepers(_)) => {}
             None => {
@@ -185,6 +193,29 @@ impl Forest {
             self.check_tokens();
             self.begin_token_period();
         }
+    }
+
+    /// R131: when all snapshots are closed, each content that they keep is that of a cloned file.
+    pub(super) fn sweep_until_only_shared(&mut self) {
+        let has_content = |(key, value): &(&Bytes, &Bytes)| {
+            let inode = inode_in(&key_of(key), value).unwrap().unwrap();
+            let is_earlier = matches!(key_of(key), Key::Version(_, VersionKind::Until(_)));
+            is_earlier && inode.kind() == FileKind::File && inode.origin.is_none()
+        };
+        // A trash keeps cloned files too, and a directory keeps the entries that its clone leaves out.
+        let nodes = || self.model.nodes.values();
+        if nodes().any(|node| node.lacks_entries) || self.store.keys().any(|key| key[0] == b'g') {
+            return;
+        }
+        let cloned = nodes().filter(|node| node.is_cloned && node.kind == FileKind::File).count();
+        for _ in 0..100 {
+            let versions = self.store.range(Bytes::from_static(b"m")..Bytes::from_static(b"n"));
+            if versions.filter(has_content).count() <= cloned {
+                return;
+            }
+            self.sweep_passes(1);
+        }
+        panic!("R131: closed snapshots keep more than the {cloned} files of their clones");
     }
 
     /// Sweeps until the map has no snapshots. None of them may be open or needed.

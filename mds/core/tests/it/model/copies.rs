@@ -54,6 +54,33 @@ impl Model {
         Ok(())
     }
 
+    /// Puts a clone of a directory in a snapshot in the place of a tree. Returns a directory without a name that has the
+    /// old entries.
+    pub fn replace_tree(&mut self, now: i64, uid: u32, (snapshot, from): (&Self, &str), path: &str) -> Res<Id> {
+        let source = snapshot.find(uid, from, false)?;
+        let dir = self.find(uid, path, true)?;
+        if uid != 0 && [self.node(dir).uid, snapshot.node(source).uid] != [uid; 2] {
+            return Err(Errno::EPERM);
+        }
+        let old = self.node(dir).clone();
+        let remains = self.next;
+        self.next += 1;
+        old.names.values().for_each(|entry| self.edit(*entry).parent = remains);
+        self.copy(snapshot, source, (old.parent, dir), uid, false);
+        self.edit(dir).ctime = now;
+        self.nodes.insert(remains, Node { parent: dir, ..old });
+        Ok(remains)
+    }
+
+    /// Removes empty remains. A trash keeps them under this name.
+    pub fn remove_remains(&mut self, now: i64, remains: Id, name: &str) {
+        let dir = self.node(remains).parent;
+        let before = self.node(dir).clone();
+        self.edit(dir).names.insert(name.to_owned(), remains);
+        self.delete_name(now, dir, name);
+        *self.edit(dir) = before;
+    }
+
     fn may_take_over(&self, uid: u32, id: Id) -> bool {
         match self.node(id).kind {
             FileKind::Directory => self.may(uid, id, 5),

@@ -32,7 +32,7 @@ impl Model {
     }
 
     /// Removes a name for good.
-    fn delete_name(&mut self, now: i64, dir: Id, name: &str) {
+    pub fn delete_name(&mut self, now: i64, dir: Id, name: &str) {
         let id = self.node(dir).names[name];
         self.remove_name(now, dir, name);
         self.removed.push(Removed { dir, name: name.to_owned(), id });

@@ -20,9 +20,9 @@ use crate::random::{bytes_of, caller, findings};
 use crate::rig::{C, R, W, at, key_of, link, rmdir, symlink, unlink};
 
 /// The number of all kinds of steps.
-pub const STEPS: u8 = 146;
+pub const STEPS: u8 = 152;
 /// The kinds of steps that belong together.
-pub const THEMES: [&[RangeInclusive<u8>]; 12] = [
+pub const THEMES: [&[RangeInclusive<u8>]; 13] = [
     // Names, hard links and renames.
     &[0..=0, 5..=5, 9..=17, 47..=48, 58..=59, 61..=61],
     // Contents, also of open files.
@@ -39,6 +39,8 @@ pub const THEMES: [&[RangeInclusive<u8>]; 12] = [
     &[86..=88, 94..=98, 126..=126, 128..=137],
     // The ends of clones.
     &[12..=13, 86..=88, 137..=145],
+    // Rollbacks and promotions.
+    &[53..=53, 57..=58, 69..=70, 74..=74, 112..=112, 133..=133, 146..=151],
     // Shared copies.
     &[23..=23, 53..=53, 57..=58, 99..=101, 112..=112, 114..=114],
     // Trashes.
@@ -207,7 +209,9 @@ impl Forest {
             138..=140 => self.change_clone_end(step),
             141..=143 => self.end_clones(step),
             144 => self.check_clones(),
-            _ => self.check_marks(),
+            145 => self.check_marks(),
+            _ if self.model.nodes.len() < MAX_NODES => self.replace_tree(step, subtree),
+            _ => {}
         }
     }
 
@@ -363,7 +367,10 @@ impl Forest {
             (Key::Version(_, VersionKind::Leftover(_)), _) => true,
             (Key::Version(_, VersionKind::Until(until)), Some(snapshots)) => {
                 let VersionRecord { inode, readers, .. } = decode_record(value).unwrap();
-                !snapshots.is_read(inode.unwrap_or_default().stamp, *until, &readers.unwrap_or_default().tops)
+                // R131: a closed snapshot keeps only what clones share, and the looks at these check that.
+                let tops = readers.unwrap_or_default().tops;
+                let mut readers = snapshots.readers(inode.unwrap_or_default().stamp, *until, &tops);
+                !readers.any(|reader| self.cluster.is_open(reader))
             }
             _ => false,
         }
@@ -382,6 +389,7 @@ impl Forest {
             self.set_quota(subtree, 0, 0, self.cluster.subtrees[&subtree].needs_counting());
         }
         self.sweep_passes(if self.cluster.snapshots.is_some() { 6 } else { 0 });
+        self.sweep_until_only_shared();
         self.check_everything();
         for (path, id) in self.model.paths_below(ROOT) {
             if self.model.is_dir(id) || is_file(self.model.node(id)) {

@@ -1,0 +1,242 @@
+//! The replacement of a tree by a clone, for a rollback or a promotion (R130).
+//!
+//! The directory keeps its inode, and so all that hangs on it: quota, trash, rights, snapshots and mounts.
+//! 1. One change decides. It notes the new attributes and the new origin in the directory, and creates the *remains*: a
+//!    directory that no entry leads to.
+//! 2. The next look at the directory waits for its *clearing*. Ordinary renames move its entries to the remains.
+//! 3. The empty directory gets the attributes and the origin, as the last slice of a fill.
+//! 4. The remains end like a clone (R128).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pando_cluster_map::ClusterMap;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::{CloneEnd, CloneState, RenameMode, RenameRequest, Replaced, Target};
+use pando_proto::snapshots::number_below;
+use pando_proto::{Errno, Error, Ino, Reason, SubtreeId, is_file_name, shown};
+
+use crate::Namespace;
+use crate::api::Fetch;
+use crate::excerpt::{Excerpt, Scan, for_shell};
+use crate::inode::{Inode, is_dir, unfilled};
+use crate::interrupt::OpResult;
+use crate::ops::remove::drop_directory;
+use crate::records::Key;
+use crate::snapshots::{FillKind, Filling, put_pin, without_origin};
+use crate::trash::retention;
+use crate::view::View;
+
+/// The entries that are renamed at the same time.
+const PAGE_ENTRIES: usize = 128;
+
+/// Returns true for a directory with the entries of a replaced tree.
+pub(crate) fn is_remains(inode: &Inode) -> bool {
+    inode.clone_state.as_ref().and_then(|state| state.end.as_ref()).is_some_and(|end| end.is_remains)
+}
+
+/// Returns the remains to which a directory still has to give its entries.
+pub(crate) fn awaited_remains(dir: &Inode) -> Option<Ino> {
+    dir.replaced.as_ref().filter(|replaced| replaced.next.is_some()).map(|replaced| Ino(replaced.last_remains))
+}
+
+/// Returns an inode as users see it. A replaced directory has its new tree already.
+pub fn after_clearing(mut dir: Inode) -> Inode {
+    let Some(replaced) = &mut dir.replaced else { return dir };
+    replaced.last_remains = 0;
+    match replaced.next.take() {
+        Some(next) => with_tree(dir, *next),
+        None => dir,
+    }
+}
+
+/// Gives a directory the attributes and the origin of the top of another tree.
+fn with_tree(dir: Inode, top: Inode) -> Inode {
+    let Inode { mode, uid, gid, nlink, entries, atime, mtime, ctime, birth_time, xattrs, origin, unfilled_ino, .. } =
+        top;
+    Inode { mode, uid, gid, nlink, entries, atime, mtime, ctime, birth_time, xattrs, origin, unfilled_ino, ..dir }
+}
+
+/// Refuses to replace a tree in which a directory has a quota, a trash, snapshots or a right.
+///
+/// # Errors
+/// EBUSY, with the cure.
+pub fn check_replaceable(map: &ClusterMap, top: SubtreeId) -> Result<(), Error> {
+    for below in map.with_descendants([top]).into_iter().filter(|below| *below != top) {
+        if let Err(error) = map.check_not_fixed(below) {
+            let path = shown(&map.path_of(below));
+            return Err(Error::explained(Errno::EBUSY, format!("{path} would lose its settings: {}", error.message)));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to merge the subtree of a root that has remains. The root could then be removed before them.
+///
+/// # Errors
+/// `InUse`.
+pub fn check_without_remains(root: &Inode) -> Result<(), Error> {
+    let text = "the cluster is still removing the earlier tree of this directory: try again in a minute";
+    if root.replaced.is_some() { Err(Error::new(Reason::InUse, text)) } else { Ok(()) }
+}
+
+/// Stages the replacement of the subtree's root by the top of a clone. Returns the root as users see it.
+pub(crate) fn replace(view: &mut View<'_>, root: &Inode, mut top: Inode) -> OpResult<Inode> {
+    let ino = view.root();
+    // 1. Entries that were never copied are dropped, unless a trash or an open file needs them.
+    let mut dir = match unfilled(root) {
+        Some(origin) if retention(view).is_none() && !view.ns.may_have_open_below(root) => {
+            without_origin(root.clone(), origin)
+        }
+        _ => view.check_filled(ino, root).map(|()| root.clone())?,
+    };
+    view.check_unlocked(ino)?;
+    view.raise_routes(&[(ino, &dir)])?;
+
+    // 2. The files may be older than before. Incremental backups notice that only by new inode numbers (R107).
+    dir.version += 1;
+    top.ctime = view.now();
+    top.unfilled_ino = number_below(ino, &dir.version.to_be_bytes()).0;
+    if let Some(origin) = &mut top.origin {
+        origin.clone = ino.0;
+        put_pin(view, origin.snapshot, ino, 1, dir.version);
+    }
+
+    // 3. An empty directory needs no clearing.
+    if dir.entries == 0 {
+        dir = with_tree(dir, top);
+    } else {
+        let last_remains = create_remains(view, &dir)?.0;
+        let remains = 1 + dir.replaced.as_ref().map_or(0, |replaced| replaced.remains);
+        dir.replaced = Some(Box::new(Replaced { remains, last_remains, next: Some(Box::new(top)) }));
+    }
+    view.put_inode(ino, Arc::new(dir.clone()));
+    Ok(after_clearing(dir))
+}
+
+/// Stages empty remains. They have the permissions of the root, by which a trash shows their entries.
+fn create_remains(view: &mut View<'_>, root: &Inode) -> OpResult<Ino> {
+    let parent = view.root();
+    // In the shard of the root, the remains cannot be lost alone.
+    let ino = view.allocate_ino(parent, parent.shard())?;
+    let name = Bytes::from(format!("replaced-{}", ino.0));
+    let now = view.now();
+    let place = CloneEnd { parent: parent.0, name: name.clone(), ..CloneEnd::default() };
+    let end = Some(CloneEnd { at: now, has_come: true, is_remains: true, ..place });
+    let clone_state = Some(Box::new(CloneState { created: now, end, ..CloneState::default() }));
+    let empty = Inode { kind: root.kind, version: 1, parent: parent.0, name, clone_state, ..Inode::default() };
+    let attributes = Inode { nlink: 2, entries: 0, unfilled_ino: 0, ..root.clone() };
+    view.put_new_dir(ino, Arc::new(with_tree(empty, attributes)));
+    Ok(ino)
+}
+
+/// Stages the end of a clearing, if the directory is empty by now.
+pub(crate) fn end_clearing(view: &mut View<'_>, ino: Ino) -> OpResult<()> {
+    let dir = view.ancestor(ino)?;
+    if awaited_remains(&dir).is_some() && dir.entries == 0 {
+        view.check_unlocked(ino)?;
+        view.put_inode(ino, Arc::new(after_clearing(Inode { version: dir.version + 1, ..(*dir).clone() })));
+    }
+    Ok(())
+}
+
+/// Stages the removal of empty remains.
+pub(crate) fn remove_remains(view: &mut View<'_>, ino: Ino, remains: &Inode) -> OpResult<()> {
+    if remains.dead {
+        return Err(Errno::ENOENT.into());
+    }
+    drop_directory(view, ino, remains)?;
+    let mut root = Arc::unwrap_or_clone(view.ancestor(view.root())?);
+    root.replaced = root.replaced.take().filter(|replaced| replaced.remains > 1);
+    if let Some(replaced) = &mut root.replaced {
+        replaced.remains -= 1;
+    }
+    view.put_inode(view.root(), Arc::new(root));
+    view.unseen = Unseen::RemainsAndRoot;
+    Ok(())
+}
+
+/// The changes of an operation that no path shows. They leave no mark for a watched snapshot (R129).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Unseen {
+    #[default]
+    Nothing,
+    /// The operation removes something in remains.
+    Remains,
+    /// The operation removes the remains themselves. The root only counts that, and so needs no version.
+    RemainsAndRoot,
+}
+
+impl View<'_> {
+    /// Checks that a path may use an inode. The root and its remains wait for the end of a clearing.
+    pub fn check_cleared(&mut self, inode: &Inode) -> OpResult<()> {
+        let root = self.root();
+        let has_to_wait = !self.sees_old_entries
+            && (awaited_remains(inode).is_some()
+                || is_remains(inode) && awaited_remains(&*self.ancestor(root)?).is_some());
+        if has_to_wait { Err(self.need(Fetch::Fill(root))) } else { Ok(()) }
+    }
+
+    /// Lets a rename see the old entries of the root, if it is a part of the present clearing.
+    pub fn admit_clearing(&mut self, request: &RenameRequest) -> OpResult<()> {
+        let (Some(from), Some(to)) = (&request.from, &request.to) else { return Ok(()) };
+        let is_of_rank = request.caller.is_none() && self.ctx.limits.is_none() && self.ctx.choices.is_none();
+        if is_of_rank && from.base == self.root().0 && from.path == to.path && is_file_name(&from.path) {
+            self.sees_old_entries = awaited_remains(&*self.ancestor(self.root())?) == Some(Ino(to.base));
+        }
+        self.ns.last_run.is_clearing = self.sees_old_entries;
+        Ok(())
+    }
+}
+
+/// The renames that empty a replaced directory.
+#[derive(Debug)]
+pub struct Clearing {
+    dir: Ino,
+    remains: Ino,
+    /// The name after which the next page begins. `None` at the end.
+    after: Option<Bytes>,
+}
+
+impl Namespace {
+    /// Returns the clearing that a directory in memory waits for.
+    pub fn clearing_of(&self, dir: Ino) -> Option<Clearing> {
+        let remains = awaited_remains(self.cache.peek_inode(dir).filter(|inode| is_dir(inode))?)?;
+        Some(Clearing { dir, remains, after: Some(Bytes::new()) })
+    }
+}
+
+impl Clearing {
+    /// Returns the next renames, which may run at the same time, or none at the end. This is a reader of an [`Excerpt`].
+    ///
+    /// # Errors
+    /// A record cannot be read.
+    pub fn next_renames(&mut self, excerpt: &mut Excerpt) -> Result<Option<Vec<Op>>, Error> {
+        let Some(after) = &self.after else { return Ok(Some(Vec::new())) };
+        let scan = Scan::new(self.dir.shard(), Key::dentries_after(self.dir, after), PAGE_ENTRIES);
+        let Some(page) = for_shell(excerpt.page(scan))? else { return Ok(None) };
+        let name_in = |(key, _): &(Key, Bytes)| if let Key::Dentry(_, name) = key { Some(name.clone()) } else { None };
+        let names = Vec::from_iter(page.records.iter().filter_map(name_in));
+        self.after = names.last().filter(|_| page.has_more).cloned();
+        let rename = |name: Bytes| {
+            let [from, to] = [self.dir, self.remains].map(|dir| Some(Target { base: dir.0, path: name.clone() }));
+            Op::Rename(RenameRequest { caller: None, from, to, mode: RenameMode::NoReplace.into() })
+        };
+        Ok(Some(names.into_iter().map(rename).collect()))
+    }
+
+    /// Returns the error for those who wait, if a rename has failed. The pool may have had a name that is gone.
+    pub fn failure_of(error: Error) -> Option<Error> {
+        let message = format!("the earlier tree of this directory is not out of the way yet: {}", error.message);
+        match error.errno {
+            Errno::ENOENT => None,
+            Errno::ENOSPC | Errno::EIO => Some(Error { message, path: None, ..error }),
+            _ => Some(Error::new(Reason::Unavailable, message)),
+        }
+    }
+
+    /// Returns the slice that ends the clearing. It has no effect unless the directory is empty.
+    pub fn last_slice(&self) -> Filling {
+        Filling { dir: self.dir, kind: FillKind::Cleared, ..Filling::default() }
+    }
+}
