@@ -304,8 +304,10 @@ impl CacheState {
         // The copy may have evicted inodes, and kept their names.
         let lacks_inodes = || self.copy.missing_inodes(dir, &[], MAX_SEARCHED_NAMES).next().is_some();
         let lacks_names = |entries: u64| entries <= PAGE_ENTRIES && (!self.copy.has_all_names(dir) || lacks_inodes());
-        let needs_names = step.goal >= Goal::Names && inode.is_none_or(|inode| lacks_names(inode.entries));
         let has_asked = step.has_asked || lease.is_some_and(|lease| now < lease.usage.guessed_until);
+        // Each miss of a walk passes the directories that were guessed before, so they must cost no search.
+        let needs_names =
+            !has_asked && step.goal >= Goal::Names && inode.is_none_or(|inode| lacks_names(inode.entries));
         if !has_asked && (inode.is_none() || needs_names) {
             // The step goes on when a request has its answer: an open one, or this guess.
             let later = Step { has_asked: true, ..step };
