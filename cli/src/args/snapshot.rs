@@ -36,6 +36,15 @@ pub enum SnapshotCommand {
         #[arg(value_name = "NAME")]
         names: Vec<String>,
     },
+    /// Return a directory to a snapshot. The present state is first kept as the snapshot `before-rollback-N`.
+    ///
+    /// The directory keeps its quota, trash, schedule, rights and snapshots. Open files go on as removed ones.
+    Rollback {
+        /// The directory, or the path of the snapshot: `DIR/.snapshots/NAME`.
+        dir: PathBuf,
+        /// The name of the snapshot.
+        name: Option<String>,
+    },
     /// Wait until snapshots have their indexes. Their clones then store only what is changed in them.
     ///
     /// The first clone of a snapshot begins its index too.
@@ -82,7 +91,8 @@ pub enum SnapshotCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct DiffArgs {
-    /// The directory with the snapshots. `DIR/.snapshots/NAME` stands for both DIR and OLD.
+    /// The directory with the snapshots. `DIR/.snapshots/NAME` stands for both DIR and OLD. Without OLD: a clone, which is
+    /// compared with its source.
     pub dir: PathBuf,
     /// The name or the absolute path of the first snapshot.
     pub old: Option<String>,
@@ -136,6 +146,9 @@ pub struct RunArgs {
     /// Keep the clone for this time if the program fails, or if the command is killed. A number alone counts hours.
     #[arg(long, value_name = "TIME", value_parser = duration::within(HOUR, SECOND..=MAX_TIME))]
     pub keep_on_failure: Option<Duration>,
+    /// If the program succeeds, its tree becomes the base. That fails if the base has changed meanwhile.
+    #[arg(long)]
+    pub promote: bool,
     /// End the program if the cluster does not answer for this time. A number alone counts seconds.
     #[arg(long, value_name = "TIME", default_value = "5min", value_parser = duration::within(SECOND, SECOND..=MAX_TIME))]
     pub max_outage: Duration,

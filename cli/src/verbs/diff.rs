@@ -2,18 +2,38 @@
 
 use std::path::PathBuf;
 
-use pando_client::{Client, DifferenceKind, FileKind};
+use pando_client::{Client, DifferenceKind, Errno, FileKind};
+use pando_cluster_map::Feature;
 use pando_proto::snapshots::{DIRECTORY, check_name, number_in};
 
 use crate::args::DiffArgs;
 use crate::failure::{Failure, Failures};
 use crate::output::{self, kind_word, object_with, text_of};
 use crate::session::Session;
-use crate::snapshot_paths;
+use crate::{snapshot_paths, subtrees};
 
 pub async fn run(session: &Session, args: DiffArgs) -> Result<(), Failure> {
+    if args.old.is_none() && snapshot_paths::split(&args.dir).is_none() {
+        return session.with_client(diff_with_source, args.dir).await;
+    }
     let trees = trees_of(&args)?;
     session.with_client(diff, trees).await
+}
+
+/// Compares a clone with its source. If that was a snapshot which has ended, its directory stands for it.
+async fn diff_with_source(session: &Session, client: &Client, dir: PathBuf) -> Result<(), Failure> {
+    let clone = subtrees::without_links(client, &dir).await?;
+    let clones = if client.map().supports(Feature::Workspaces) { client.clones(&clone).await? } else { Vec::new() };
+    let source = clones.into_iter().find(|found| found.path == clone).and_then(|found| found.source);
+    let Some(mut source) = source else { return Err(snapshot_paths::name_is_missing(&dir)) };
+    let parts = Vec::from_iter(source.iter());
+    if let Some(at) = parts.iter().position(|part| *part == DIRECTORY)
+        && client.metadata(&source).await.is_err_and(|error| matches!(error.errno(), Errno::ENOENT | Errno::ESTALE))
+    {
+        source = parts[..at].iter().chain(parts.iter().skip(at + 2)).collect();
+        eprintln!("pando: warning: the snapshot of the clone has ended: this compares with {}", text_of(&source));
+    }
+    diff(session, client, [source, clone]).await
 }
 
 /// Returns the paths of the old and the new tree.

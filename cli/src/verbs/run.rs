@@ -1,6 +1,6 @@
 //! `pando run`: a program runs in its own clone, which is mounted in a namespace of its own.
 //!
-//! The process that the user starts is the `front`. It starts a `server`, which makes the clone and serves the mount. The
+//! The process that the user starts is the `front`. It starts a `server`, which makes the `workspace` and serves the mount. The
 //! front then enters the `namespaces` of the server, and runs the `program`. The server has left the terminal, so Ctrl-C and
 //! Ctrl-Z do not reach the mount. The clone follows the session of the server (R128), so it also ends if both are killed.
 //!
@@ -13,6 +13,7 @@ mod front;
 mod namespaces;
 mod program;
 mod server;
+mod workspace;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -9,7 +9,7 @@
 //!
 //! `pando snapshot lock|unlock`. JSON: `path`, `locked_snapshots` (their names), `is_schedule_locked`.
 //!
-//! `pando snapshot rm|index`. JSON: `path`, `name`.
+//! `pando snapshot rm|index`. JSON: `path`, `name`. `pando snapshot rollback` adds `kept`, the name of the new snapshot.
 
 mod list;
 
@@ -32,6 +32,7 @@ pub async fn run(session: &Session, client: &Client, command: SnapshotCommand) -
         SnapshotCommand::Rm { dir, names } => {
             for_each_named(session, &dir, &names, async |dir, name| client.remove_snapshot(dir, name).await).await
         }
+        SnapshotCommand::Rollback { dir, name } => roll_back(session, client, &dir, name.as_slice()).await,
         SnapshotCommand::Index { dir, names } => {
             for_each_named(session, &dir, &names, async |dir, name| client.index_snapshot(dir, name).await).await
         }
@@ -72,6 +73,20 @@ async fn create(session: &Session, client: &Client, dir: &Path, name: Option<Str
         path = snapshot.path_in(dir);
     }
     if session.json { print_json(dir, &snapshot) } else { output::line(text_of(&path)) }
+}
+
+async fn roll_back(session: &Session, client: &Client, dir: &Path, name: &[String]) -> Result<(), Failure> {
+    let [(dir, name)] = crate::snapshot_paths::all_named(dir, name)?[..] else {
+        return Err(Failure::Usage("a rollback needs one snapshot: name either its path, or DIR and NAME".to_owned()));
+    };
+    let kept = client.roll_back(dir, name).await?.name;
+    if session.json {
+        return output::object(object_with(dir, [("name", name.into()), ("kept", kept.into())]));
+    }
+    output::line(format!(
+        "{} has the state of {name} again. The snapshot {kept} has the state from before.",
+        text_of(dir)
+    ))
 }
 
 /// Makes a call for each snapshot that a command line names. A failure does not stop the others.

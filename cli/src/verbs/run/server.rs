@@ -1,36 +1,34 @@
 //! The process that makes the clone of a job, and serves its mount.
 
 use std::cell::OnceCell;
-use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::path::{Path, PathBuf};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 use std::time::Duration;
 
-use pando_client::{Client, CloneEnd, CloneLifetime, CloneOptions, Errno, Metadata};
+use pando_client::{Client, CloneEnd, Errno};
 use pando_fuse::{Mount, MountOptions};
 use pando_grammar::duration;
-use pando_proto::snapshots::DIRECTORY;
 use rustix::process::{Pid, PidfdFlags, Signal, getegid, geteuid, pidfd_open, pidfd_send_signal};
 use tokio::sync::mpsc;
 
 use super::SUCCEEDED;
 use super::namespaces::{self, Users};
+use super::workspace::{self, Workspace};
 use crate::args::{MountArgs, RunArgs};
 use crate::failure::Failure;
 use crate::interrupts::Interrupts;
 use crate::output::{nanos, object_with, text_of, time_text};
 use crate::session::Session;
-use crate::subtrees;
-use crate::verbs::{clone, mount};
+use crate::verbs::mount;
 
 /// The longest time between two looks at the clone.
 const LOOK_INTERVAL: Duration = Duration::from_secs(15);
 /// The time after which a call that waits is worth a warning. It goes to the output of the job.
 const SLOW_TIME: Duration = Duration::from_secs(30);
-/// The bytes of the base's name that the name of the clone has.
-const MAX_NAME_PART: usize = 200;
+/// The time for which a result stays that could not be promoted, unless `--keep-on-failure` names one.
+const UNPROMOTED_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The way in which a job has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,53 +62,9 @@ struct Job<'a> {
     options: MountOptions,
 }
 
-/// Returns the path of the clone. It lies beside the base, or beside the directory that has the snapshot.
-fn path_of_clone(args: &RunArgs, session: u64) -> Result<PathBuf, Failure> {
-    let base = Path::new("/").join(&args.base);
-    let living: PathBuf = base.components().take_while(|part| part.as_os_str() != DIRECTORY).collect();
-    let parent = args.parent.as_deref().map(|dir| Path::new("/").join(dir));
-    let parent = parent.or(living.file_name().and(living.parent()).map(Path::to_owned));
-    let Some(parent) = parent.filter(|parent| living != base || !parent.starts_with(&base)) else {
-        return Err(Failure::Usage("the clone needs a place outside of the base: name a directory with --in".into()));
-    };
-    let name = living.file_name().map_or(&b"root"[..], |name| name.as_bytes());
-    let name = [&name[..name.len().min(MAX_NAME_PART)], format!(".run-{session}").as_bytes()].concat();
-    Ok(parent.join(OsString::from_vec(name)))
-}
-
-async fn make_clone(session: &Session, client: &Client, job: &Job<'_>, to: &Path) -> Result<Metadata, Failure> {
-    let base = &job.args.base;
-    let found = client.metadata(base).await;
-    let found =
-        found.map_err(|error| Failure::from(error).hint(Errno::ENOENT, "the base is a directory in the cluster"))?;
-    if !found.is_dir() {
-        return Err(Failure::Usage(format!("{}: the base is not a directory: name one", text_of(base))));
-    }
-    let from = if found.is_in_snapshot() {
-        base.clone()
-    } else {
-        subtrees::make_room_for(session, client, base).await?;
-        let cure = "or name a snapshot as the base: DIR/.snapshots/NAME";
-        let explained = |error| Failure::from(error).hint(Errno::EROFS, cure).hint(Errno::EPERM, cure);
-        client.present_snapshot(base).await.map_err(explained)?.path_in(base)
-    };
-    let lifetime = CloneLifetime::AfterSession(job.args.keep_on_failure.unwrap_or_default());
-    let options = CloneOptions::default().lifetime(Some(lifetime));
-    let exact = match job.users {
-        Users::All => Some(client.clone_tree_with(&from, to, options).await),
-        Users::OnlyOwn => None,
-    };
-    let cloned = match exact.filter(|cloned| !cloned.as_ref().is_err_and(|error| error.errno() == Errno::EPERM)) {
-        Some(cloned) => cloned,
-        None => clone::clone_as_own(session, client, &from, to, options).await.map(|(top, _)| top),
-    };
-    let cure = "--in names another directory for the clone";
-    cloned.map_err(|error| Failure::from(error).hint(Errno::EACCES, cure).hint(Errno::EROFS, cure))
-}
-
 async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(), Failure> {
-    let path = path_of_clone(job.args, client.id().0)?;
-    let top = make_clone(session, client, &job, &path).await?;
+    let path = workspace::path_of_clone(job.args, client.id().0)?;
+    let Workspace { top, since } = workspace::make(session, client, job.args, job.users, &path).await?;
     if job.users == Users::OnlyOwn {
         for (ids, local, owner) in [
             (&mut job.options.uids, geteuid().as_raw(), top.uid()),
@@ -135,9 +89,14 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
         Err(failure) => (Ending::NotStarted, Err(failure)),
     };
     // The call fails if the removal has begun. So its success shows that the program has seen a whole tree.
-    let kept_for = job.args.keep_on_failure.filter(|_| ending == Ending::Failed);
+    let mut kept_for = job.args.keep_on_failure.filter(|_| ending == Ending::Failed);
+    let mut outcome = served;
     let released = async {
         look(&patient, job.args, (&path, top.ino())).await?;
+        if let Some(since) = since.filter(|_| ending == Ending::Succeeded && outcome.is_ok()) {
+            outcome = workspace::promote(session, &patient, job.args, &path, &since).await;
+            kept_for = outcome.is_err().then(|| job.args.keep_on_failure.unwrap_or(UNPROMOTED_TIME));
+        }
         match patient.release_clone(&path, kept_for.unwrap_or_default()).await {
             // The program has given the clone to another user. The session lives, so nothing was removed.
             Err(error) if error.errno() == Errno::EPERM => Ok(CloneEnd::Never),
@@ -145,8 +104,8 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
         }
     };
     let released = released.await;
-    served?;
-    if let (CloneEnd::At(time), Some(_)) = (released?, kept_for) {
+    if let (Ok(CloneEnd::At(time)), Some(_)) = (&released, kept_for) {
+        let time = *time;
         if session.json {
             let kept = object_with(&path, [("ends_ns", nanos(time).into())]);
             pando_rpc::complain!("{}", serde_json::Value::Object(kept));
@@ -158,14 +117,19 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
             );
         }
     }
-    Ok(())
+    outcome.and(released.map(drop))
 }
 
-/// Ends the mount. Only a clone that is kept needs its last changes.
+/// Ends the mount. Only a clone that is kept or promoted needs its last changes.
 async fn leave(mount: Mount, job: &Job<'_>, ending: Ending, call_limit: Duration) -> Result<(), Failure> {
     let is_kept = ending == Ending::Failed && job.args.keep_on_failure.is_some();
-    match tokio::time::timeout(if is_kept { job.args.max_outage } else { call_limit }, mount.leave()).await {
+    let is_promoted = ending == Ending::Succeeded && job.args.promote;
+    let patience = if is_kept || is_promoted { job.args.max_outage } else { call_limit };
+    match tokio::time::timeout(patience, mount.leave()).await {
         Ok(left) => left.map_err(|error| Failure::local(job.at, &error)),
+        Err(_) if is_promoted => Err(Failure::Local(
+            "the base stays, because the cluster lacks changes of the job: see `pando status`".into(),
+        )),
         Err(_) if is_kept => {
             pando_rpc::complain!("pando: warning: the kept tree lacks the last changes: see `pando status`");
             Ok(())
@@ -245,29 +209,6 @@ async fn follow_front(clone: &Path, program: &Program) -> Ending {
         None => {
             program.kill();
             Ending::Failed
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::Parser as _;
-
-    use super::*;
-    use crate::args::{Args, Command};
-
-    #[test]
-    fn the_clone_lies_outside_of_its_base() {
-        let place = |words: &[&str]| {
-            let line = Args::parse_from([&["pando", "run", "--at", "/src"], words, &["--", "true"]].concat());
-            let Some(Command::Run(args)) = line.command else { panic!("no job") };
-            path_of_clone(&args, 7).map(|path| text_of(&path)).unwrap_or_default()
-        };
-        assert_eq!(place(&["ci/base/"]), "/ci/base.run-7");
-        assert_eq!(place(&["/ci/base/.snapshots/v1/sub"]), "/ci/base.run-7");
-        assert_eq!(place(&["/.snapshots/v1", "--in", "/jobs"]), "/jobs/root.run-7");
-        for refused in [&["/"][..], &["/ci/base/.."], &["/ci/base", "--in", "ci/base/jobs"]] {
-            assert_eq!(place(refused), "", "{refused:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `pando run`, and clones with an end (R128, R129).
+//! `pando run`, clones with an end, promotions and rollbacks (R128 to R130).
 
 use crate::cli::mount_scripts::run_script;
 
@@ -86,13 +86,50 @@ fn r128_a_clone_is_listed_and_kept_for_its_time() {
 }
 
 #[test]
+fn r130_the_tree_of_a_job_becomes_the_base_unless_that_has_changed() {
+    run(r#"start_cluster --mds 2; make_base; pando quota set /ci/base --bytes 1G; pando snapshot create /ci/base v1
+        job -- sh -ec 'touch $here/started; until [ -e $here/promoted ]; do sleep 0.1; done; grep base file; cat deep/er/aa' &
+        wait_for test -e started
+        job --promote -- sh -c 'echo first >file; rm -r deep; chmod 750 .'; touch promoted; wait $!
+        exits 3 job --promote -- sh -c 'echo failed >file; exit 3'
+        job -- sh -ec '[ "$(ls) $(cat file) $(stat -c %a .)" = "file first 750" ]'
+        pando quota ls | grep /ci/base; [ "$(pando cat /ci/base/.snapshots/v1/file)" = base ]
+
+        exits 125 job --promote -- sh -c 'echo second >file; echo other | pando put - /ci/base/other' 2>message
+        grep 'has changed meanwhile, as at other' message; kept=$(grep -o '/ci/base.run-[0-9]*' message)
+        [ "$(pando cat /ci/base/file $kept/file | xargs)" = 'first second' ]
+        [ "$(pando diff $kept | xargs)" = 'M file - other' ]
+        says 'cannot be changed' pando run /ci/base/.snapshots/v1 --at src --promote -- true
+        says 'only the owner' pando --uid 7 run /ci/base --at src --promote -- true; pando fsck"#);
+}
+
+#[test]
+fn r130_a_rollback_keeps_the_settings_and_the_state_from_before() {
+    run(r#"start_cluster --mds 2; make_base; pando mount --background /ci/base src; touch -d 2001-02-03 src
+        pando snapshot create /ci/base v1; pando trash on /ci/base; pando snapshot schedule /ci/base --every 1d --keep 7d
+        rm src/deep/er/aa; echo changed >src/file; echo new >src/new; exec 7<src/file
+        says 'has no snapshot' pando snapshot rollback /ci/base v2; says 'only the owner' pando --uid 7 snapshot rollback /ci/base v1
+        pando quota set /ci/base/deep --files 100; says 'deep would lose its settings' pando snapshot rollback /ci/base v1
+        pando quota rm /ci/base/deep
+        kept=$(pando --json snapshot rollback /ci/base/.snapshots/v1 | grep -o 'before-rollback-[0-9]*')
+        diff -r src tree; [ "$(date -r src +%F) $(cat <&7)" = '2001-02-03 changed' ]; exec 7<&-
+        [ "$(cat src/.snapshots/$kept/new)" = new ]; pando snapshot ls /ci/base | grep every
+        is_trashed() { pando trash ls /ci/base | grep replaced-; }; wait_for is_trashed
+        pando snapshot rollback /ci/base $kept; [ "$(cat src/file src/new | xargs)" = 'changed new' ]; pando fsck
+        pando clone /ci/base/.snapshots/v1 /ci/try; echo more | pando put - /ci/try/more; [ "$(pando diff /ci/try)" = '+ more' ]
+        says 'name of a snapshot' pando diff /ci"#);
+}
+
+#[test]
 fn r129_git_takes_the_files_of_a_job_as_unchanged() {
     run(r#"start_cluster; make_base; pando mount --background /ci/base src
         export GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=user.name GIT_CONFIG_VALUE_0=test EMAIL=test@example.invalid
         (cd src; find . -type f | xargs touch -d 2001-02-03; git init -q; git add .; git commit -qm first)
         job -- sh -ec 'git reset --hard; [ -z "$(find file deep -type f -newermt 2002-01-01)" ]
           echo test >file; git status --short | grep "M file"; git commit -am second; git log | grep "Author: test"'
-        [ "$(git -C src rev-list --count HEAD)" = 1 ]"#);
+        [ "$(git -C src rev-list --count HEAD)" = 1 ]
+        job --promote -- sh -ec 'echo test >file; touch -d 2001-02-04 file; git commit -am second'
+        job -- sh -ec 'git reset --hard; [ -z "$(find file deep -type f -newermt 2002-01-01)" ]; grep test file'"#);
 }
 
 #[test]
@@ -112,6 +149,12 @@ fn r128_a_user_with_a_credential_runs_a_job_in_a_user_namespace() {
         wait_for has_no_clones; [ -z "$(pando ls /jobs)" ]
         pando clone /ci/base /ci/other; pando clone /ci/base /hidden
         says 'may only read' pando --credential ci.pem clone --keep 1s /ci/other
+        says 'may only read' pando --credential ci.pem snapshot rollback /ci/base v1
+        says 'may only read' user_job /ci/base --in /jobs --promote -- true
+        # A promotion must not drop what the user cannot read.
+        pando clone --own --uid 1234 --gid 1234 /ci/base/.snapshots/v1 /jobs/own; pando chmod 0 /jobs/own/file
+        says 'would lose file' user_job /jobs/own --promote -- true
+        pando chmod 600 /jobs/own/file; user_job /jobs/own --promote -- touch new; pando stat /jobs/own/new
         says 'no right' pando --credential ci.pem clone --list; pando --credential ci.pem clone --list /ci | grep other"#);
 }
 

@@ -1,0 +1,148 @@
+//! The clone of a job: its place, its source, and its promotion.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
+use std::path::{Path, PathBuf};
+
+use pando_client::{Client, CloneLifetime, CloneOptions, DifferenceKind, Errno, Metadata, Snapshot};
+use pando_proto::snapshots::DIRECTORY;
+
+use super::namespaces::Users;
+use crate::args::RunArgs;
+use crate::failure::Failure;
+use crate::output::text_of;
+use crate::session::Session;
+use crate::subtrees;
+use crate::verbs::clone;
+
+/// The bytes of the base's name that the name of the clone has.
+const MAX_NAME_PART: usize = 200;
+
+pub struct Workspace {
+    /// The top directory of the clone.
+    pub top: Metadata,
+    /// For a promotion: the state of the base that was cloned.
+    pub since: Option<Snapshot>,
+}
+
+/// Returns the path of the clone. It lies beside the base, or beside the directory that has the snapshot.
+pub fn path_of_clone(args: &RunArgs, session: u64) -> Result<PathBuf, Failure> {
+    let base = Path::new("/").join(&args.base);
+    let living: PathBuf = base.components().take_while(|part| part.as_os_str() != DIRECTORY).collect();
+    let parent = args.parent.as_deref().map(|dir| Path::new("/").join(dir));
+    let parent = parent.or(living.file_name().and(living.parent()).map(Path::to_owned));
+    let Some(parent) = parent.filter(|parent| living != base || !parent.starts_with(&base)) else {
+        return Err(Failure::Usage("the clone needs a place outside of the base: name a directory with --in".into()));
+    };
+    let name = living.file_name().map_or(&b"root"[..], |name| name.as_bytes());
+    let name = [&name[..name.len().min(MAX_NAME_PART)], format!(".run-{session}").as_bytes()].concat();
+    Ok(parent.join(OsString::from_vec(name)))
+}
+
+/// Returns the path of the source in a snapshot, and that snapshot if a promotion needs it.
+async fn source_of(session: &Session, client: &Client, args: &RunArgs) -> Result<(PathBuf, Option<Snapshot>), Failure> {
+    let base = &args.base;
+    let found = client.metadata(base).await;
+    let found =
+        found.map_err(|error| Failure::from(error).hint(Errno::ENOENT, "the base is a directory in the cluster"))?;
+    let refusal = |text: &str| Err(Failure::Usage(format!("{}: {text}", text_of(base))));
+    if !found.is_dir() {
+        return refusal("the base is not a directory: name one");
+    }
+    if found.is_in_snapshot() && args.promote {
+        return refusal("a snapshot cannot be changed: name the living directory, or leave --promote out");
+    }
+    if found.is_in_snapshot() {
+        return Ok((base.clone(), None));
+    }
+    subtrees::make_room_for(session, client, base).await?;
+    if args.promote {
+        let since = client.snapshot_for_promotion(base).await?;
+        return Ok((since.path_in(base), Some(since)));
+    }
+    let cure = "or name a snapshot as the base: DIR/.snapshots/NAME";
+    let explained = |error| Failure::from(error).hint(Errno::EROFS, cure).hint(Errno::EPERM, cure);
+    Ok((client.present_snapshot(base).await.map_err(explained)?.path_in(base), None))
+}
+
+/// Makes the clone. It ends with the session.
+pub async fn make(
+    session: &Session,
+    client: &Client,
+    args: &RunArgs,
+    users: Users,
+    to: &Path,
+) -> Result<Workspace, Failure> {
+    let (from, since) = source_of(session, client, args).await?;
+    let lifetime = CloneLifetime::AfterSession(args.keep_on_failure.unwrap_or_default());
+    let options = CloneOptions::default().lifetime(Some(lifetime));
+    let exact = match users {
+        Users::All => Some(client.clone_tree_with(&from, to, options).await),
+        Users::OnlyOwn => None,
+    };
+    let exact = exact.filter(|cloned| !cloned.as_ref().is_err_and(|error| error.errno() == Errno::EPERM));
+    let is_exact = exact.is_some();
+    let cloned = match exact {
+        Some(cloned) => cloned,
+        None => clone::clone_as_own(session, client, &from, to, options).await.map(|(top, _)| top),
+    };
+    let cure = "--in names another directory for the clone";
+    let top = cloned.map_err(|error| Failure::from(error).hint(Errno::EACCES, cure).hint(Errno::EROFS, cure))?;
+    if args.promote && !is_exact {
+        let checked = check_whole(client, &from, to).await;
+        if checked.is_err() {
+            // Without this call, the clone would stay as that of a failed job.
+            let _ = client.release_clone(to, std::time::Duration::ZERO).await;
+        }
+        checked?;
+    }
+    Ok(Workspace { top, since })
+}
+
+/// Checks that a clone lacks nothing of its source. A promotion would remove that from the base.
+async fn check_whole(client: &Client, source: &Path, clone: &Path) -> Result<(), Failure> {
+    let (differences, _) = client.diff_readable(source, clone).await?;
+    let Some(lacking) = differences.iter().find(|difference| difference.kind == DifferenceKind::Removed) else {
+        return Ok(());
+    };
+    let path = text_of(&lacking.path);
+    Err(Failure::Local(format!(
+        "the base would lose {path}, which this user cannot copy: promote as root, or remove it"
+    )))
+}
+
+/// Puts the clone in the place of the base.
+pub async fn promote(
+    session: &Session,
+    client: &Client,
+    args: &RunArgs,
+    clone: &Path,
+    since: &Snapshot,
+) -> Result<(), Failure> {
+    subtrees::make_room_for(session, client, clone).await?;
+    let promoted = client.promote(clone, &args.base, since).await;
+    promoted.map_err(|error| Failure::from(error).hint(Errno::ECANCELED, "nothing was promoted: run the job again"))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::args::{Args, Command};
+
+    #[test]
+    fn the_clone_lies_outside_of_its_base() {
+        let place = |words: &[&str]| {
+            let line = Args::parse_from([&["pando", "run", "--at", "/src"], words, &["--", "true"]].concat());
+            let Some(Command::Run(args)) = line.command else { panic!("no job") };
+            path_of_clone(&args, 7).map(|path| text_of(&path)).unwrap_or_default()
+        };
+        assert_eq!(place(&["ci/base/"]), "/ci/base.run-7");
+        assert_eq!(place(&["/ci/base/.snapshots/v1/sub"]), "/ci/base.run-7");
+        assert_eq!(place(&["/.snapshots/v1", "--in", "/jobs"]), "/jobs/root.run-7");
+        for refused in [&["/"][..], &["/ci/base/.."], &["/ci/base", "--in", "ci/base/jobs"]] {
+            assert_eq!(place(refused), "", "{refused:?}");
+        }
+    }
+}
