@@ -311,6 +311,10 @@ impl Connection {
         self.once(py, |client| async move { client.remove_snapshot(dir, &name).await })
     }
 
+    fn roll_back(&self, py: Python<'_>, dir: PathBuf, name: String) -> PyResult<(String, f64)> {
+        self.once(py, |client| async move { client.roll_back(dir, &name).await }).map(convert::snapshot)
+    }
+
     fn snapshots(&self, py: Python<'_>, dir: PathBuf) -> PyResult<Vec<(String, f64)>> {
         let list = self.retried(py, dir, |client, dir| async move { client.snapshots(&*dir).await })?;
         Ok(list.snapshots.into_iter().map(convert::snapshot).collect())
@@ -323,17 +327,14 @@ impl Connection {
         target: PathBuf,
         is_own: bool,
         makes_parents: bool,
+        seconds: Option<u64>,
     ) -> PyResult<()> {
         let creation = self.creation(makes_parents);
+        let lifetime = seconds.map(|seconds| pando_client::CloneLifetime::For(std::time::Duration::from_secs(seconds)));
+        let options = pando_client::CloneOptions::default().as_own(is_own).lifetime(lifetime);
         self.once(py, move |client| async move {
             client.metadata(&source).await?;
-            let clone = async || {
-                if is_own {
-                    client.clone_tree_as_own(&source, &target).await
-                } else {
-                    client.clone_tree(&source, &target).await
-                }
-            };
+            let clone = async || client.clone_tree_with(&source, &target, options).await;
             creation.run(&client, &target, &clone).await.map(drop)
         })
     }

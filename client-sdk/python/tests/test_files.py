@@ -278,6 +278,22 @@ def test_snapshots_and_clones(fs, top):
     assert fs.snapshots(f"{top}/base") == [] and fs.cat(f"{top}/jobs/7/f") == b"first"
 
 
+def test_a_rollback_keeps_the_state_from_before(fs, top):
+    fs.pipe(f"{top}/base/f", b"first")
+    fs.create_snapshot(f"{top}/base", "v1")
+    fs.pipe({f"{top}/base/f": b"second", f"{top}/base/g": b"new"})
+    before = fs.roll_back(f"{top}/base", "v1")
+    assert fs.cat(f"{top}/base", recursive=True, on_error="omit") == {f"{top}/base/f": b"first"}
+    assert fs.cat(f"{before.path}/f") == b"second"
+    with pytest.raises(FileNotFoundError, match="has no snapshot"):
+        fs.roll_back(f"{top}/base", "v2")
+    with pytest.raises(ValueError, match="positive"):
+        fs.clone(before.path, f"{top}/try", keep=0)
+    # The end of a single file is refused, which shows that the time has arrived at the rank.
+    with pytest.raises(NotADirectoryError, match="can have an end"):
+        fs.clone(f"{before.path}/f", f"{top}/try", keep=0.5)
+
+
 def test_a_dataset_reads_batches_in_their_order(cluster, fs, top):
     fs.pipe({f"{top}/{number // 100}/{number:03}": b"%d" % number for number in range(600)})
     dataset = pickle.loads(pickle.dumps(pandofs.Dataset(f"pando://{cluster.mons}{top}")))
