@@ -1,5 +1,6 @@
-// The page Storage: pools, the usage of directories, the disks of the OSDs, and the caches of the ranks.
+// The page Storage: pools, the usage of directories, clones, the disks of the OSDs, and the caches of the ranks.
 
+import { CloneList } from "./clones.js";
 import { element, render } from "./dom.js";
 import { byteRate, bytes, count, latency, percent, roughTime, timeUntilFull } from "./format.js";
 import { quotasAndTrashes, UsageMap } from "./usage.js";
@@ -27,6 +28,7 @@ const OSD_COLUMNS = [
 
 export class StoragePage {
   selection = {};
+  clones = new CloneList();
   space = element("section.card.figures", { "aria-label": "Space" });
   rest = element("div.stack");
 
@@ -36,6 +38,7 @@ export class StoragePage {
   }
 
   load(activity) {
+    this.clones.refresh();
     return this.usage.load(activity);
   }
 
@@ -51,6 +54,7 @@ export class StoragePage {
     render(
       this.rest,
       quotasAndTrashes(activity.directories),
+      this.clones.card(),
       card("OSDs", osds.length > 0 ? table(OSD_COLUMNS, osds) : empty("No OSD has registered: start a `pando-osd`.")),
       element(
         "div.columns",

@@ -89,6 +89,15 @@ test("the map of the usage leads to the largest directory, and back", async () =
   await tab.shows("Usage", /in 20 directories/);
 });
 
+test("the page Storage lists the clones", async () => {
+  await box.run("pando mkdir /base");
+  await box.run("pando clone --keep 2h /base /try");
+  await tab.go("Storage");
+  await tab.shows("Clones", /\/try \/base \d+ s – .*\d\d:\d\d:\d\d 1 clone/);
+  await box.run("pando rm -r /try /base");
+  await tab.shows("Clones", /None/);
+});
+
 test("the clients can be sorted, filtered and grouped", async () => {
   await tab.go("Clients");
   await tab.page.getByLabel("Filter").fill("demo /CI/");

@@ -3,6 +3,7 @@
 mod access;
 mod activity;
 mod clients;
+mod clones;
 mod directories;
 mod explain;
 mod health;
@@ -262,6 +263,14 @@ impl AdminService for Admin {
     async fn list_usage(&self, request: Request<mon::ListUsageRequest>) -> Answer<mon::ListUsageResponse> {
         let map = self.read().await?;
         Ok(Response::new(directories::list_children(&self.0, &map, request.into_inner()).await?))
+    }
+
+    async fn list_newest_clones(
+        &self,
+        _: Request<mon::ListNewestClonesRequest>,
+    ) -> Answer<mon::ListNewestClonesResponse> {
+        let map = self.read().await?;
+        Ok(Response::new(clones::list_newest(&self.0, &map).await?))
     }
 
     async fn drain_rank(&self, request: Request<mon::DrainRankRequest>) -> Answer<mon::DrainRankResponse> {

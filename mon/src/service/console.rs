@@ -46,6 +46,7 @@ pub(super) fn routes() -> Router<Arc<Mon>> {
         .route("/api/history", get(get_history))
         .route("/api/decisions", get(list_decisions))
         .route("/api/usage", get(list_usage))
+        .route("/api/clones", get(list_clones))
         .route("/api/members", get(list_members))
         .route("/api/subtrees/{id}", get(explain_subtree))
         .route("/api/subtrees/{id}/move", post(move_subtree))
@@ -55,7 +56,7 @@ pub(super) fn routes() -> Router<Arc<Mon>> {
     add_files!(router, "image/svg+xml", ["icon.svg"]);
     add_files!(router, "text/javascript", ["main.js", "api.js", "dom.js", "format.js", "widgets.js", "chart.js"]);
     add_files!(router, "text/javascript", ["overview.js", "storage.js", "clients.js", "members.js"]);
-    add_files!(router, "text/javascript", ["usage.js", "treemap.js", "client_list.js"]);
+    add_files!(router, "text/javascript", ["usage.js", "clones.js", "treemap.js", "client_list.js"]);
     add_files!(router, "text/javascript", ["subtrees.js", "lanes.js", "details.js"]);
     router
 }
@@ -204,6 +205,11 @@ async fn list_usage(
         path.ok_or_else(|| HttpRefusal(StatusCode::BAD_REQUEST, "write the path in hexadecimal digits".to_owned()))?;
     let request = visitor.request("ListUsage", mon::ListUsageRequest { subtree, path: path.into() })?;
     Ok(Json(visitor.admin.list_usage(request).await?.into_inner()))
+}
+
+async fn list_clones(visitor: Visitor) -> Answer<mon::ListNewestClonesResponse> {
+    let request = visitor.request("ListNewestClones", mon::ListNewestClonesRequest {})?;
+    Ok(Json(visitor.admin.list_newest_clones(request).await?.into_inner()))
 }
 
 async fn list_members(visitor: Visitor) -> Answer<members::Members> {
