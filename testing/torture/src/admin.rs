@@ -23,6 +23,18 @@ impl Admin {
         Ok(output.stdout)
     }
 
+    /// Removes all snapshots of a directory. Those of jobs may end by themselves meanwhile.
+    pub fn remove_snapshots(&self, dir: &str) -> anyhow::Result<()> {
+        let snapshots = self.output(&["--json", "snapshot", "ls", dir])?;
+        for snapshot in serde_json::Deserializer::from_slice(&snapshots).into_iter::<Value>() {
+            let snapshot = snapshot?;
+            let Some(name) = snapshot["name"].as_str() else { continue };
+            self.run(&["snapshot", "rm", dir, name])
+                .or_else(|error| snapshot["expires_ns"].as_i64().map(drop).ok_or(error))?;
+        }
+        Ok(())
+    }
+
     pub fn json(&self, args: &[&str]) -> anyhow::Result<Value> {
         Ok(serde_json::from_slice(&self.output(&[&["--json"], args].concat())?)?)
     }

@@ -3,7 +3,7 @@
 //! The directory has a locked schedule, and lies under the quotas and the trash of the load. It has one *generation*.
 //! Before each fault, a mount adds a shared copy to that, a clone becomes the next generation, and the last one is removed.
 //! A further clone ends during the fault. Afterwards, the other mount, a backup and a job have to show the copies, and
-//! `fsck` has to find nothing.
+//! `fsck` has to find nothing. A base beside the generation gets [`Promotions`].
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -14,6 +14,7 @@ use loadgen_harness::leftovers::run_tool;
 
 use super::admin::Admin;
 use super::clients::files::{self, RANKS, ROOT};
+use super::promotions::Promotions;
 use super::sandbox::child_command;
 
 /// A mount shares the content of a file of this size.
@@ -33,14 +34,19 @@ pub struct AllFeatures {
     /// A directory of this machine for the originals and the backups.
     local: PathBuf,
     generation: u64,
+    promotions: Promotions,
 }
 
 fn top() -> String {
     format!("{ROOT}/features")
 }
 
+fn base() -> String {
+    format!("{}/base", top())
+}
+
 /// Runs a shell command in a directory, which may be on a mount.
-fn run_in(dir: &Path, script: &str, argument: &Path) -> anyhow::Result<()> {
+pub fn run_in(dir: &Path, script: &str, argument: &Path) -> anyhow::Result<()> {
     let mut command = child_command("timeout", None);
     command.args([TOOL_SECONDS, "sh", "-ec", &format!("cd \"$0\"; {script}")]).arg(dir).arg(argument);
     run_tool(&mut command).map(drop).with_context(|| format!("`{script}` in {}", dir.display()))
@@ -48,7 +54,10 @@ fn run_in(dir: &Path, script: &str, argument: &Path) -> anyhow::Result<()> {
 
 impl AllFeatures {
     pub fn set_up(pando: &Path, mount_points: Vec<PathBuf>, dir: &Path) -> anyhow::Result<Self> {
-        let all = Self { admin: Admin(pando.to_owned()), mount_points, local: dir.join("features"), generation: 0 };
+        let admin = Admin(pando.to_owned());
+        admin.run(&["mkdir", "-p", &top()])?;
+        let promotions = Promotions::set_up(admin.clone(), base(), dir.join("promotions"))?;
+        let all = Self { admin, mount_points, local: dir.join("features"), generation: 0, promotions };
         std::fs::create_dir_all(all.local.join("expected"))?;
         all.admin.run(&["mkdir", "-p", &all.path()])?;
         all.admin.run(&[
@@ -89,7 +98,13 @@ impl AllFeatures {
         self.generation += 1;
         self.admin.run(&["clone", &last, &self.path()])?;
         self.admin.run(&["clone", "--keep", "2s", &last, &format!("{last}.ending")])?;
-        self.admin.run(&["rm", "-r", &last])
+        self.admin.run(&["rm", "-r", &last])?;
+        self.promotions.promote()
+    }
+
+    /// Begins a promotion or a rollback that meets the next fault.
+    pub fn attempt(&mut self) -> anyhow::Result<()> {
+        self.promotions.attempt()
     }
 
     /// Checks the generation in a backup, in jobs and on a mount, and the whole cluster with `fsck`.
@@ -99,6 +114,7 @@ impl AllFeatures {
         self.admin.run(&["backup", "--at", &at, &self.path(), "--", "diff", "-r", ".", &original])?;
         self.run_jobs(&original)?;
         run_in(&self.on_mount(self.generation, &self.path()), "diff -r . \"$1\"", &expected)?;
+        self.promotions.check(&self.on_mount(self.generation, &base()))?;
         self.admin.run(&["fsck", "--quick", "--allow-holes"])
     }
 
@@ -121,20 +137,14 @@ impl AllFeatures {
                 original,
             ])?;
         }
-        let snapshots = self.admin.output(&["--json", "snapshot", "ls", &self.path()])?;
-        let snapshots = serde_json::Deserializer::from_slice(&snapshots).into_iter::<serde_json::Value>();
-        for snapshot in snapshots {
-            if let Some(name) = snapshot?["name"].as_str() {
-                self.admin.run(&["snapshot", "rm", &self.path(), name])?;
-            }
-        }
-        Ok(())
+        self.admin.remove_snapshots(&self.path())
     }
 
     /// Ends the schedule, and removes the directory with its snapshots.
     pub fn remove(&mut self) -> anyhow::Result<()> {
         self.admin.run(&["snapshot", "unlock", &top()])?;
         self.admin.run(&["snapshot", "schedule", &top(), "--off"])?;
+        self.promotions.remove()?;
         // The snapshots of the schedule expire by themselves.
         let deadline = Instant::now() + EXPIRY_TIMEOUT;
         while !self.admin.output(&["--json", "snapshot", "ls", &top()])?.is_empty() {

@@ -25,6 +25,7 @@ mod messages;
 mod monitor;
 mod pace;
 mod programs;
+mod promotions;
 mod run;
 mod sandbox;
 mod schedule;

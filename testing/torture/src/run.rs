@@ -192,6 +192,7 @@ impl<'a> Run<'a> {
             if let Some(snapshots) = &mut self.snapshots {
                 snapshots.attempt();
             }
+            self.use_all_features("a promotion or a rollback", AllFeatures::attempt)?;
             self.cause_fault(planned.fault, planned.duration.min(end - start))?;
             self.use_teams("trash and quota", |teams| teams.check(fills_disk))?;
             self.use_snapshots("a snapshot and its clone", Snapshots::check)?;
