@@ -141,7 +141,9 @@ class Clones(Work):
                     for_all_jobs(make)
                 with self.timed(f"{JOBS} jobs with {way}: build"):
                     build()
-                with self.timed(f"{JOBS} jobs with {way}: remove"):
+                requests = f"{JOBS} jobs with {way}: requests of the removal"
+                counted = self.counted(requests, "pando_mds_request_duration_seconds_count")
+                with counted, self.timed(f"{JOBS} jobs with {way}: remove"):
                     for_all_jobs(lambda workspace: self.pando("rm", "-r", workspace))
 
     def builds(self) -> None:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from .clones import Clones
 from .features import Features
+from .jobs import Jobs
 from .programs import LINUX_SOURCE, Programs
 from .work import Work
 
@@ -19,6 +20,7 @@ GROUPS: dict[str, type[Work]] = {
     **dict.fromkeys(DEFAULT_GROUPS, Work),
     **dict.fromkeys(["calls", "git", "replay", "linux"], Programs),
     **dict.fromkeys(["clones", "workspaces", "builds"], Clones),
+    **dict.fromkeys(["job", "costs", "promotions"], Jobs),
     **dict.fromkeys(["teams", "stores", "failover", "revocation", "volumes"], Features),
 }
 # The programs and files that a group needs, each with its Debian package.
@@ -29,6 +31,7 @@ PACKAGES = {
     | {str(LINUX_SOURCE): "linux-source-6.1", "/usr/include/gelf.h": "libelf-dev"},
     "workspaces": {"zstd": "zstd"},
 }
+PACKAGES["job"] = PACKAGES["git"] | PACKAGES["linux"]
 
 
 def main() -> None:

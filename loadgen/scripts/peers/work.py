@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tarfile
 import time
+import urllib.request
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -18,6 +19,8 @@ from statistics import median
 from typing import Any
 
 SEED = 1
+# The address of `pando up` in its own network.
+METRICS = "http://127.0.0.1:7180/metrics"
 # Amounts at scale 1.
 TREE_FILES = 4000
 COLD_TREE_FILES = 2000
@@ -126,7 +129,7 @@ def unpack(data: bytes) -> dict[str, bytes]:
 
 
 class Work:
-    """The work of one group on one system. `tools` comes from `System.tools`, and also has `loadgen`."""
+    """The work of one group on one system. `tools` comes from `System.tools`, and from `take_turn`."""
 
     def __init__(self, a: Path, b: Path, scale: float, tools: dict[str, list[str]]) -> None:
         self.a, self.b, self.scale, self.tools = a, b, scale, tools
@@ -137,8 +140,11 @@ class Work:
 
     def pando(self, *words: str | Path) -> bytes:
         """Runs the command `pando`. Each path is one on mount A."""
-        named = (f"/{word.relative_to(self.a.parent)}" if isinstance(word, Path) else word for word in words)
+        named = (self.in_cluster(word) if isinstance(word, Path) else word for word in words)
         return run(*self.tools["pando"], *named)
+
+    def in_cluster(self, path: Path) -> str:
+        return f"/{path.relative_to(self.a.parent)}"
 
     def loadgen(self, target: Path | None, *words: str) -> Any:
         """Runs loadgen in a directory, or else through the SDK, and returns its report."""
@@ -160,6 +166,25 @@ class Work:
         self.timings[row].append(time.monotonic() - start)
         seconds = median(self.timings[row])
         self.rows[f"{row} ({'files/s' if files else 's'})"] = files / seconds if files else seconds
+
+    def add_sample(self, row: str, value: float) -> None:
+        """Adds a value to a row, which gets their median."""
+        self.timings[row].append(value)
+        self.rows[row] = median(self.timings[row])
+
+    @contextmanager
+    def counted(self, row: str, metric: str, operation: str = "") -> Iterator[None]:
+        """Records by how much the block raises a counter of `pando up`, for one operation or for all."""
+
+        def total() -> float:
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(METRICS, timeout=10) as answer:
+                lines = answer.read().decode().splitlines()
+            label = f'operation="{operation}"' if operation else ""
+            return sum(float(line.split()[-1]) for line in lines if line.startswith(metric + "{") and label in line)
+
+        before = total()
+        yield
+        self.add_sample(row, total() - before)
 
     def tree(self) -> None:
         tree = generate_tree(self.scaled(TREE_FILES))
