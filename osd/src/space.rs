@@ -128,8 +128,8 @@ impl Space {
             return write.await;
         }
         let mut write = pin!(write);
-        let turn = self.bursts.turn(bytes * u64::from(copies), room).await;
-        // A placement group that hangs must not hold up the others.
+        // A placement group that hangs must not hold up the others, by one write or by many.
+        let turn = tokio::time::timeout(4 * MAX_TURN, self.bursts.turn(bytes * u64::from(copies), room)).await;
         if let Ok(answer) = tokio::time::timeout(MAX_TURN, &mut write).await {
             return answer;
         }
