@@ -172,14 +172,14 @@ class Jobs(Work):
             self.index(base)
             tree_bytes = int(self.in_job(base, "find . -type f | xargs cat | wc -c"))
             deadline = time.monotonic() + SWEEP_SECONDS
-            while self.held_bytes() > 1.5 * tree_bytes + LARGE_BYTES / 2 and time.monotonic() < deadline:
+            while self.used_bytes() > 1.5 * tree_bytes and time.monotonic() < deadline:
                 time.sleep(5)
             self.rows[f"{generation} generation: the tree (MiB)"] = tree_bytes / (1 << 20)
-            self.rows[f"{generation} generation: held by snapshots (MiB)"] = self.held_bytes() / (1 << 20)
+            self.rows[f"{generation} generation: used in the cluster (MiB)"] = self.used_bytes() / (1 << 20)
             for _ in range(REPEATS):
                 with self.timed(f"{generation} generation: a job that reads all files"):
                     self.in_job(base, "tar c . | wc -c")
 
-    def held_bytes(self) -> int:
-        """Returns the bytes of the files that all snapshots hold, also the removed ones."""
-        return int(json.loads(self.pando("--json", "du", "-s", "/"))["snapshot_bytes"])
+    def used_bytes(self) -> int:
+        """Returns the space that one copy of all takes on the disks."""
+        return int(json.loads(self.pando("--json", "df"))["used_bytes"])

@@ -20,7 +20,7 @@ from typing import Any
 
 SEED = 1
 # The address of `pando up` in its own network.
-METRICS = "http://127.0.0.1:7180/metrics"
+CONSOLE = "127.0.0.1:7180"
 # Amounts at scale 1.
 TREE_FILES = 4000
 COLD_TREE_FILES = 2000
@@ -176,9 +176,14 @@ class Work:
     def counted(self, row: str, metric: str, operation: str = "") -> Iterator[None]:
         """Records by how much the block raises a counter of `pando up`, for one operation or for all."""
 
+        def page(address: str, path: str) -> str:
+            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+            with opener.open(f"http://{address}/{path}", timeout=10) as answer:
+                return str(answer.read().decode())
+
         def total() -> float:
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(METRICS, timeout=10) as answer:
-                lines = answer.read().decode().splitlines()
+            addresses = {address for group in json.loads(page(CONSOLE, "targets")) for address in group["targets"]}
+            lines = [line for address in addresses for line in page(address, "metrics").splitlines()]
             label = f'operation="{operation}"' if operation else ""
             return sum(float(line.split()[-1]) for line in lines if line.startswith(metric + "{") and label in line)
 

@@ -40,7 +40,8 @@ pub(super) struct TortureArgs {
     /// Gives all daemons, mounts and clients credentials.
     #[arg(long)]
     secure: bool,
-    /// Also uses ACLs, shared copies, a chain of clones, a locked schedule, backups and fsck. All programs have to be new.
+    /// Also uses ACLs, shared copies, clones, promotions, rollbacks, a locked schedule, backups and fsck. All programs have
+    /// to be new.
     #[arg(long)]
     all_features: bool,
     /// After a failed check, leaves the cluster and the fault as they are until Ctrl-C.
