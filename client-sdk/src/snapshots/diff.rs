@@ -44,6 +44,8 @@ struct Pair {
     dirs: [Option<Dir>; 2],
     /// The attributes of the directories, if both exist.
     attributes: Option<[Metadata; 2]>,
+    /// Both are states of one tree, and a file that was opened for writing counts as changed.
+    compares_versions: bool,
 }
 
 /// A path of both trees whose file has several names in one of them.
@@ -204,7 +206,9 @@ impl Pair {
                     return;
                 };
                 attributes = Some([before.clone(), after.clone()]);
-                (new, (!after.is_dir() && files_differ(before, after)).then_some(DifferenceKind::Changed))
+                let has_writer = self.compares_versions && before.version() != after.version();
+                let differs = !after.is_dir() && (has_writer || files_differ(before, after));
+                (new, differs.then_some(DifferenceKind::Changed))
             }
         };
         let is_same_inode = attributes.as_ref().is_some_and(|[before, after]| before.created() == after.created());
@@ -223,7 +227,7 @@ impl Pair {
             let child = |side: usize| {
                 entries[side].as_ref().zip(self.dirs[side].as_ref()).map(|(it, dir)| dir.child(it.name(), it.ino()))
             };
-            found.below.push(Self { path, dirs: [child(0), child(1)], attributes });
+            found.below.push(Self { path, dirs: [child(0), child(1)], attributes, ..*self });
         }
     }
 }
@@ -247,10 +251,24 @@ impl Client {
         old: impl AsRef<Path>,
         new: impl AsRef<Path>,
     ) -> Result<(Vec<Difference>, Vec<Error>)> {
+        self.compare_trees([old.as_ref(), new.as_ref()], false).await
+    }
+
+    /// Returns the first difference between two snapshots of one tree. A writer may have changed bytes, but no time yet.
+    pub(super) async fn first_change(&self, old: &Path, new: &Path) -> Result<Option<Difference>> {
+        let (differences, denied) = self.compare_trees([old, new], true).await?;
+        denied.into_iter().next().map_or(Ok(differences.into_iter().next()), Err)
+    }
+
+    async fn compare_trees(
+        &self,
+        [old, new]: [&Path; 2],
+        compares_versions: bool,
+    ) -> Result<(Vec<Difference>, Vec<Error>)> {
         let old = self.open_dir(old).await?;
         let new = self.open_dir(new).await?;
         let attributes = Some([self.stat(old.checked(), false).await?, self.stat(new.checked(), false).await?]);
-        let top = Pair { path: PathBuf::new(), dirs: [Some(old), Some(new)], attributes };
+        let top = Pair { path: PathBuf::new(), dirs: [Some(old), Some(new)], attributes, compares_versions };
         let mut walk = ParallelWalk::new(PARALLEL_DIRS, vec![top], Pair::compare);
         let mut differences = Vec::new();
         let mut denied = Vec::new();

@@ -19,7 +19,8 @@ impl Client {
     /// present state as a snapshot, and returns that. It takes the same time for any size.
     ///
     /// The directory keeps its quota, trash, schedule, rights and snapshots. Its tree becomes a
-    /// [clone](Self::clone_tree) of the snapshot. Open files go on as removed ones.
+    /// [clone](Self::clone_tree) of the snapshot. Open files go on as removed ones. What the user may not remove stays
+    /// in the directory `replaced-N`.
     ///
     /// Errors: ENOENT for an unknown name; EPERM for others than the owner; EBUSY if a directory below has a quota, a
     /// trash, snapshots or a right; those of [`create_snapshot`](Self::create_snapshot).
@@ -71,7 +72,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     ///
-    /// Errors: ECANCELED if the base has changed; ESTALE if `since` has ended; EPERM unless the user owns both trees; as
+    /// Errors: ECANCELED if the base has changed; ESTALE if `since` or `tree` has ended; EPERM unless the user owns both trees; as
     /// [`roll_back`](Self::roll_back).
     pub async fn promote(&self, tree: impl AsRef<Path>, base: impl AsRef<Path>, since: &Snapshot) -> Result<()> {
         let base = base.as_ref();
@@ -84,9 +85,9 @@ impl Client {
                     Err(error) if error.errno() == Errno::ECANCELED => {}
                     outcome => return outcome.map(drop),
                 }
-                // R129: a look into a clone, or a file lock, also counts as a change there.
+                // R129: a look into a clone also counts as a change there.
                 let present = self.present_snapshot(base).await?;
-                if let Some(first) = self.diff(since.path_in(base), present.path_in(base)).await?.first() {
+                if let Some(first) = self.first_change(&since.path_in(base), &present.path_in(base)).await? {
                     let text =
                         format!("has changed meanwhile, as at {}", shown(first.path.as_os_str().as_encoded_bytes()));
                     return Err(Error::with_message(Errno::ECANCELED, text).at(checked.original()));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::api::{Done, Outcome};
-use pando_mds_core::clones::read_clones;
+use pando_mds_core::clones::{check_replaceable, read_clones};
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
@@ -121,6 +121,10 @@ impl ChangeStep {
             Change::Index(name) => {
                 let found = map.find_snapshot(own.subtree, name.as_bytes()).filter(|_| dir == own.root);
                 found.cloned().map(Self::Index).ok_or_else(|| snapshots::unknown(name.as_bytes()))
+            }
+            // A job that cannot be promoted does not start.
+            Change::Create(CreateSnapshot { is_watched: true, .. }) if dir == own.root => {
+                check_replaceable(map, own.subtree).map(|()| Self::Make(change))
             }
             _ if dir == own.root => Ok(Self::Make(change)),
             Change::Remove(name) => Err(snapshots::unknown(name.as_bytes())),

@@ -1,5 +1,6 @@
 //! Subtrees that must not be merged, because the map says something about their root directories.
 
+use pando_proto::mon::Snapshot;
 use pando_proto::{Errno, Error, SubtreeId};
 
 use crate::map::{ClusterMap, Subtree};
@@ -23,12 +24,25 @@ impl ClusterMap {
     /// # Errors
     /// EBUSY, with all causes and their cures.
     pub fn check_not_fixed(&self, subtree: SubtreeId) -> Result<(), Error> {
+        self.check_fixed_only_by(subtree, |_| false)
+    }
+
+    /// Checks as [`check_not_fixed`](Self::check_not_fixed), but lets the snapshots of jobs pass. The removal of a tree
+    /// ends these (R128).
+    ///
+    /// # Errors
+    /// EBUSY, with all causes and their cures.
+    pub fn check_fixed_only_by_jobs(&self, subtree: SubtreeId) -> Result<(), Error> {
+        self.check_fixed_only_by(subtree, |snapshot| snapshot.watched_until > 0 && !self.is_locked(snapshot))
+    }
+
+    fn check_fixed_only_by(&self, subtree: SubtreeId, passes: impl Fn(&Snapshot) -> bool) -> Result<(), Error> {
         let user = self.access.users.iter().find(|(_, user)| user.rights.contains_key(&subtree));
         let by_right = user.map(|(name, _)| {
             format!("{name} has a right to this directory: run `pando user withdraw {name} --path DIR` first")
         });
         let own = self.subtrees.get(&subtree).into_iter().flat_map(Subtree::fixed_by);
-        let by_map = self.fixed_by_snapshots(subtree).chain(own).map(str::to_owned);
+        let by_map = self.fixed_by_snapshots(subtree, passes).chain(own).map(str::to_owned);
         let causes: Vec<String> = by_right.into_iter().chain(by_map).collect();
         if causes.is_empty() { Ok(()) } else { Err(Error::explained(Errno::EBUSY, causes.join("; "))) }
     }

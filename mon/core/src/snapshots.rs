@@ -176,13 +176,16 @@ impl ClusterMap {
     }
 
     /// Returns the reason why snapshots keep a subtree from being merged, and the command that ends it.
-    pub(crate) fn fixed_by_snapshots(&self, subtree: SubtreeId) -> impl Iterator<Item = &'static str> {
+    pub(crate) fn fixed_by_snapshots(
+        &self,
+        subtree: SubtreeId,
+        passes: impl Fn(&Snapshot) -> bool,
+    ) -> impl Iterator<Item = &'static str> {
         let by_schedule = self
             .schedule_of(subtree)
             .map(|_| "this directory has a schedule of snapshots: run `pando snapshot schedule DIR --off` first");
         // Few subtrees are their own top, and only these need the search.
-        let has_any =
-            self.covers_of(subtree).any(|(top, _)| top == subtree) && self.snapshots_of(subtree).next().is_some();
+        let has_any = self.covers_of(subtree).any(|(top, _)| top == subtree) && !self.snapshots_of(subtree).all(passes);
         let by_snapshots =
             has_any.then_some("this directory has snapshots: see `pando snapshot ls DIR`, and remove them first");
         by_schedule.into_iter().chain(by_snapshots)

@@ -4,7 +4,9 @@ use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
-use pando_client::{Client, CloneLifetime, CloneOptions, DifferenceKind, Errno, Metadata, Snapshot};
+use pando_client::{
+    Client, CloneLifetime, CloneOptions, Difference, DifferenceKind, Errno, FileKind, Metadata, Snapshot,
+};
 use pando_proto::snapshots::DIRECTORY;
 
 use super::namespaces::Users;
@@ -17,6 +19,8 @@ use crate::verbs::clone;
 
 /// The bytes of the base's name that the name of the clone has.
 const MAX_NAME_PART: usize = 200;
+/// The permissions that the removal of a directory's entries needs.
+const EMPTYING: u32 = 0o7;
 
 pub struct Workspace {
     /// The top directory of the clone.
@@ -81,15 +85,16 @@ pub async fn make(
         Users::OnlyOwn => None,
     };
     let exact = exact.filter(|cloned| !cloned.as_ref().is_err_and(|error| error.errno() == Errno::EPERM));
-    let is_exact = exact.is_some();
+    // A credential may limit root too.
+    let is_exact = exact.is_some() && session.uid == 0 && session.credential.is_none();
     let cloned = match exact {
         Some(cloned) => cloned,
         None => clone::clone_as_own(session, client, &from, to, options).await.map(|(top, _)| top),
     };
     let cure = "--in names another directory for the clone";
     let top = cloned.map_err(|error| Failure::from(error).hint(Errno::EACCES, cure).hint(Errno::EROFS, cure))?;
-    if args.promote && !is_exact {
-        let checked = check_whole(client, &from, to).await;
+    if let Some(since) = since.as_ref().filter(|_| !is_exact) {
+        let checked = check_whole(client, &args.base, since, to).await;
         if checked.is_err() {
             // Without this call, the clone would stay as that of a failed job.
             let _ = client.release_clone(to, std::time::Duration::ZERO).await;
@@ -99,16 +104,23 @@ pub async fn make(
     Ok(Workspace { top, since })
 }
 
-/// Checks that a clone lacks nothing of its source. A promotion would remove that from the base.
-async fn check_whole(client: &Client, source: &Path, clone: &Path) -> Result<(), Failure> {
-    let (differences, _) = client.diff_readable(source, clone).await?;
-    let Some(lacking) = differences.iter().find(|difference| difference.kind == DifferenceKind::Removed) else {
-        return Ok(());
-    };
-    let path = text_of(&lacking.path);
-    Err(Failure::Local(format!(
-        "the base would lose {path}, which this user cannot copy: promote as root, or remove it"
-    )))
+/// Checks that a promotion of the unchanged clone would lose nothing of the base, and leave nothing behind.
+async fn check_whole(client: &Client, base: &Path, since: &Snapshot, clone: &Path) -> Result<(), Failure> {
+    // Without an index, the walk copies all entries. It gives the same result.
+    let _ = client.index_snapshot(base, &format!("@{}", since.number)).await;
+    let owner = client.metadata(clone).await?.uid();
+    for Difference { path, kind, file_kind, .. } in client.diff_readable(since.path_in(base), clone).await?.0 {
+        let in_base = base.join(&path);
+        let fault = match kind {
+            DifferenceKind::Removed => "would lose",
+            _ if file_kind != FileKind::Directory || client.metadata(&in_base).await?.uid() == owner => continue,
+            _ if client.access(&in_base, EMPTYING).await.is_ok() => continue,
+            _ => "would keep an old copy of",
+        };
+        let text = format!("the base {fault} {}, for which this user lacks permissions", text_of(&path));
+        return Err(Failure::Local(format!("{text}: promote as root, or give it to this user")));
+    }
+    Ok(())
 }
 
 /// Puts the clone in the place of the base.

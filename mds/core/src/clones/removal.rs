@@ -87,6 +87,8 @@ pub struct Removal {
     way: Vec<Dir>,
     /// The first reason why an entry stays.
     refusal: Option<Error>,
+    /// The user may not remove an entry.
+    is_denied: bool,
     /// The watched snapshots that keep a directory.
     watched: Vec<u32>,
 }
@@ -102,7 +104,7 @@ impl Removal {
         let own = map.subtrees.get(&place.subtree).filter(|subtree| subtree.root == place.top);
         let above = own.and_then(|subtree| subtree.parent).unwrap_or(place.subtree);
         let top = Dir { step: Step::CheckEnd(ended_holder), ..Dir::new(map, place.top.0, (0, above), Bytes::new(), 0) };
-        Self { top: place.top, end: None, way: vec![top], refusal: None, watched: Vec::new() }
+        Self { top: place.top, end: None, way: vec![top], refusal: None, is_denied: false, watched: Vec::new() }
     }
 
     /// Returns the end of the clone, if it is known and the clone has one.
@@ -144,7 +146,12 @@ impl Removal {
             Step::Open => Op::SetAttr(SetAttrRequest { caller, target, mode: Some(0o700), ..Default::default() }),
             // No name leads to the remains of a replaced tree.
             Step::Remove if dir.ino == self.top.0 && self.end.as_ref().is_some_and(|end| end.is_remains) => {
-                rmdir(target, dir.ino, 0)
+                match self.is_denied {
+                    true => {
+                        Op::ChangeClone(ChangeCloneRequest { caller: None, target, change: Some(Change::Lasts(true)) })
+                    }
+                    false => Op::Rmdir(RmdirRequest { target, ino: dir.ino, ..Default::default() }),
+                }
             }
             Step::Remove => {
                 return Some((dir.parent.1, vec![rmdir(at(dir.parent.0, &dir.name), dir.ino, within_above)]));
@@ -202,6 +209,15 @@ impl Removal {
                 dir.is_listed = page.end;
                 if page.entries.is_empty() { Step::Remove } else { Step::RemoveEntries(page.entries) }
             }
+            // R130: the rest of the remains is an ordinary directory now.
+            (Step::Remove, Some(Ok(Reply::ChangeClone(_)))) => {
+                self.refusal = None;
+                return Ok(());
+            }
+            (Step::Remove, Some(Err(error))) if error.errno == Errno::EEXIST => {
+                self.refusal = Some(error);
+                return Ok(());
+            }
             (Step::Discard, Some(Err(error))) if is_gone(&error) => return Ok(()),
             // The listing shows whether one of these has failed.
             (Step::Discard, _) => Step::List,
@@ -232,6 +248,7 @@ impl Removal {
     }
 
     fn note(&mut self, result: Result<Reply, Error>) {
+        self.is_denied |= result.as_ref().is_err_and(|error| matches!(error.errno, Errno::EACCES | Errno::EPERM));
         if self.refusal.is_none() {
             self.refusal = result.err().filter(|error| !is_gone(error));
         }

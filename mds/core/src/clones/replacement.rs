@@ -5,26 +5,27 @@
 //!    directory that no entry leads to.
 //! 2. The next look at the directory waits for its *clearing*. Ordinary renames move its entries to the remains.
 //! 3. The empty directory gets the attributes and the origin, as the last slice of a fill.
-//! 4. The remains end like a clone (R128).
+//! 4. The remains end like a clone (R128). If the user may not remove all in them, they get an entry.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{CloneEnd, CloneState, RenameMode, RenameRequest, Replaced, Target};
+use pando_proto::mds::{Caller, CloneEnd, CloneState, FileKind, RenameMode, RenameRequest, Replaced, Target};
 use pando_proto::snapshots::number_below;
 use pando_proto::{Errno, Error, Ino, Reason, SubtreeId, is_file_name, shown};
 
 use crate::Namespace;
 use crate::api::Fetch;
 use crate::excerpt::{Excerpt, Scan, for_shell};
-use crate::inode::{Inode, is_dir, unfilled};
+use crate::inode::{Dentry, Inode, is_dir, touch_content, unfilled};
 use crate::interrupt::OpResult;
+use crate::ops::clone_tree::may_discard;
 use crate::ops::remove::drop_directory;
+use crate::permission::Credentials;
 use crate::records::Key;
 use crate::snapshots::{FillKind, Filling, put_pin, without_origin};
-use crate::trash::retention;
 use crate::view::View;
 
 /// The entries that are renamed at the same time.
@@ -57,13 +58,18 @@ fn with_tree(dir: Inode, top: Inode) -> Inode {
     Inode { mode, uid, gid, nlink, entries, atime, mtime, ctime, birth_time, xattrs, origin, unfilled_ino, ..dir }
 }
 
-/// Refuses to replace a tree in which a directory has a quota, a trash, snapshots or a right.
+/// Refuses to replace a tree in which a directory has a quota, a trash, snapshots or a right, or which may be damaged.
 ///
 /// # Errors
 /// EBUSY, with the cure.
 pub fn check_replaceable(map: &ClusterMap, top: SubtreeId) -> Result<(), Error> {
+    // A name without its inode cannot be renamed, and so would stop the clearing.
+    if map.has_unchecked_loss() {
+        let text = "the cluster has lost records, and has not been checked since: run `pando fsck --repair` first";
+        return Err(Error::explained(Errno::EBUSY, text.to_owned()));
+    }
     for below in map.with_descendants([top]).into_iter().filter(|below| *below != top) {
-        if let Err(error) = map.check_not_fixed(below) {
+        if let Err(error) = map.check_fixed_only_by_jobs(below) {
             let path = shown(&map.path_of(below));
             return Err(Error::explained(Errno::EBUSY, format!("{path} would lose its settings: {}", error.message)));
         }
@@ -81,13 +87,11 @@ pub fn check_without_remains(root: &Inode) -> Result<(), Error> {
 }
 
 /// Stages the replacement of the subtree's root by the top of a clone. Returns the root as users see it.
-pub(crate) fn replace(view: &mut View<'_>, root: &Inode, mut top: Inode) -> OpResult<Inode> {
+pub(crate) fn replace(view: &mut View<'_>, caller: Option<&Caller>, root: &Inode, mut top: Inode) -> OpResult<Inode> {
     let ino = view.root();
-    // 1. Entries that were never copied are dropped, unless a trash or an open file needs them.
+    // 1. Entries that were never copied are dropped, as by a removal.
     let mut dir = match unfilled(root) {
-        Some(origin) if retention(view).is_none() && !view.ns.may_have_open_below(root) => {
-            without_origin(root.clone(), origin)
-        }
+        Some(origin) if may_discard(view, Credentials::new(caller), root, 0) => without_origin(root.clone(), origin),
         _ => view.check_filled(ino, root).map(|()| root.clone())?,
     };
     view.check_unlocked(ino)?;
@@ -106,7 +110,7 @@ pub(crate) fn replace(view: &mut View<'_>, root: &Inode, mut top: Inode) -> OpRe
     if dir.entries == 0 {
         dir = with_tree(dir, top);
     } else {
-        let last_remains = create_remains(view, &dir)?.0;
+        let last_remains = create_remains(view, caller, &dir)?.0;
         let remains = 1 + dir.replaced.as_ref().map_or(0, |replaced| replaced.remains);
         dir.replaced = Some(Box::new(Replaced { remains, last_remains, next: Some(Box::new(top)) }));
     }
@@ -115,14 +119,14 @@ pub(crate) fn replace(view: &mut View<'_>, root: &Inode, mut top: Inode) -> OpRe
 }
 
 /// Stages empty remains. They have the permissions of the root, by which a trash shows their entries.
-fn create_remains(view: &mut View<'_>, root: &Inode) -> OpResult<Ino> {
+fn create_remains(view: &mut View<'_>, remover: Option<&Caller>, root: &Inode) -> OpResult<Ino> {
     let parent = view.root();
     // In the shard of the root, the remains cannot be lost alone.
     let ino = view.allocate_ino(parent, parent.shard())?;
     let name = Bytes::from(format!("replaced-{}", ino.0));
     let now = view.now();
     let place = CloneEnd { parent: parent.0, name: name.clone(), ..CloneEnd::default() };
-    let end = Some(CloneEnd { at: now, has_come: true, is_remains: true, ..place });
+    let end = Some(CloneEnd { at: now, has_come: true, is_remains: true, remover: remover.cloned(), ..place });
     let clone_state = Some(Box::new(CloneState { created: now, end, ..CloneState::default() }));
     let empty = Inode { kind: root.kind, version: 1, parent: parent.0, name, clone_state, ..Inode::default() };
     let attributes = Inode { nlink: 2, entries: 0, unfilled_ino: 0, ..root.clone() };
@@ -146,14 +150,35 @@ pub(crate) fn remove_remains(view: &mut View<'_>, ino: Ino, remains: &Inode) -> 
         return Err(Errno::ENOENT.into());
     }
     drop_directory(view, ino, remains)?;
-    let mut root = Arc::unwrap_or_clone(view.ancestor(view.root())?);
-    root.replaced = root.replaced.take().filter(|replaced| replaced.remains > 1);
-    if let Some(replaced) = &mut root.replaced {
-        replaced.remains -= 1;
-    }
+    let root = with_fewer_remains(&*view.ancestor(view.root())?);
     view.put_inode(view.root(), Arc::new(root));
     view.unseen = Unseen::RemainsAndRoot;
     Ok(())
+}
+
+/// Stages an entry for remains, which makes them an ordinary directory in the root.
+pub(crate) fn reveal_remains(view: &mut View<'_>, ino: Ino, remains: &Inode) -> OpResult<()> {
+    let parent = view.root();
+    let root = view.ancestor(parent)?;
+    view.check_filled(parent, &root)?;
+    if view.lookup(parent, &root, &remains.name)?.is_some() {
+        let text = format!("its rest needs the name {}: rename the entry that has it", shown(&remains.name));
+        return Err(Error::explained(Errno::EEXIST, text).into());
+    }
+    view.put_name(parent, &remains.name, Some(Dentry::new(ino, FileKind::Directory)));
+    view.put_inode(ino, Arc::new(Inode { clone_state: None, version: remains.version + 1, ..remains.clone() }));
+    let mut root = Inode { entries: root.entries + 1, nlink: root.nlink + 1, ..with_fewer_remains(&root) };
+    touch_content(&mut root, view.now());
+    view.put_inode(parent, Arc::new(root));
+    Ok(())
+}
+
+fn with_fewer_remains(root: &Inode) -> Inode {
+    let mut replaced = root.replaced.clone().filter(|replaced| replaced.remains > 1);
+    if let Some(replaced) = &mut replaced {
+        replaced.remains -= 1;
+    }
+    Inode { replaced, ..root.clone() }
 }
 
 /// The changes of an operation that no path shows. They leave no mark for a watched snapshot (R129).
@@ -175,6 +200,18 @@ impl View<'_> {
             && (awaited_remains(inode).is_some()
                 || is_remains(inode) && awaited_remains(&*self.ancestor(root)?).is_some());
         if has_to_wait { Err(self.need(Fetch::Fill(root))) } else { Ok(()) }
+    }
+
+    /// Returns the root as users see it, if it is the target and waits for its clearing. On a full cluster, that may
+    /// wait for the removal of a snapshot (I9).
+    pub fn uncleared_root(&mut self, target: Option<&Target>) -> OpResult<Option<(Ino, Arc<Inode>)>> {
+        let root = self.root();
+        let starts_here = |base: u64| base == root.0 || base == 0 && self.ns.bounds.parent.is_none();
+        if !target.is_some_and(|target| starts_here(target.base) && target.path.iter().all(|byte| *byte == b'/')) {
+            return Ok(None);
+        }
+        let inode = self.inode(root)?;
+        Ok(awaited_remains(&inode).map(|_| (root, Arc::new(after_clearing((*inode).clone())))))
     }
 
     /// Lets a rename see the old entries of the root, if it is a part of the present clearing.

@@ -8,6 +8,7 @@ use pando_proto::mds::{
 };
 use pando_proto::{Errno, Error};
 
+use crate::clones::replacement::{is_remains, reveal_remains};
 use crate::clones::{advanced, new_end, released};
 use crate::inode::{Inode, is_dir};
 use crate::interrupt::{OpResult, invalid};
@@ -31,6 +32,9 @@ pub(crate) fn change(view: &mut View<'_>, request: &ChangeCloneRequest) -> OpRes
     let end = match request.change.ok_or_else(|| invalid("the request names no change"))? {
         Change::CheckEnd(_) if view.ctx.limits.is_some() => return Err(Errno::EPERM.into()),
         Change::CheckEnd(ended_session) => state.end.clone().map(|end| advanced(end, ended_session, view.now())),
+        Change::Lasts(_) if is_remains(&inode) && request.caller.is_none() && view.ctx.limits.is_none() => {
+            return reveal_remains(view, ino, &inode).map(|()| ChangeCloneResponse::default());
+        }
         _ if state.end.as_ref().is_some_and(|end| end.has_come) => {
             return refusal(Errno::ESTALE, "the clone has ended, and its removal has begun: make a new one");
         }

@@ -89,7 +89,7 @@ fn replace_root(view: &mut View<'_>, request: &CloneTreeRequest, source: &Inode)
     if ino != view.root() {
         return refusal(Errno::EINVAL, "only a directory with a snapshot can be replaced: make one first");
     }
-    Ok(CloneTreeResponse { attr: Some(attr(ino, &replace(view, &root, top)?)), kept: None })
+    Ok(CloneTreeResponse { attr: Some(attr(ino, &replace(view, request.caller.as_ref(), &root, top)?)), kept: None })
 }
 
 /// Returns the top of the clone, within the limits of the caller.
@@ -134,7 +134,7 @@ fn new_state(
 /// Returns true if a user may drop the entries that a cloned directory has not copied yet. Nobody checks the permissions
 /// below, so that is only for the user who has made the clone. A trash would have to keep the entries, unless they
 /// are those of an `ended_clone` (R128). An open file would have to become an orphan.
-pub(super) fn may_discard(view: &View<'_>, who: Credentials<'_>, dir: &Inode, ended_clone: u64) -> bool {
+pub(crate) fn may_discard(view: &View<'_>, who: Credentials<'_>, dir: &Inode, ended_clone: u64) -> bool {
     let has_ended = ended_clone != 0 && dir.origin.as_ref().is_some_and(|origin| origin.clone == ended_clone);
     let taker = dir.origin.as_ref().and_then(|origin| origin.takers.last()?.caller.as_ref());
     (who.is_root() || taker.is_some_and(|taker| taker.uid == who.uid))

@@ -2,7 +2,7 @@
 
 mod access;
 mod clone_state;
-mod clone_tree;
+pub(crate) mod clone_tree;
 mod close;
 pub(crate) mod create;
 pub(crate) mod flag;

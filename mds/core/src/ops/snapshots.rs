@@ -1,17 +1,25 @@
 //! The directory whose snapshots are listed or changed. The shell does the rest with the cluster map (R105).
 
-use pando_proto::mds::{ChangeSnapshotRequest, ChangeSnapshotResponse, ListSnapshotsRequest, ListSnapshotsResponse};
-use pando_proto::{Errno, Error};
+use std::sync::Arc;
 
-use crate::inode::is_dir;
+use pando_proto::mds::{
+    ChangeSnapshotRequest, ChangeSnapshotResponse, ListSnapshotsRequest, ListSnapshotsResponse, Target,
+};
+use pando_proto::{Errno, Error, Ino};
+
+use crate::inode::{Inode, is_dir};
 use crate::interrupt::OpResult;
 use crate::permission::{Credentials, READ};
 use crate::resolve::find;
 use crate::view::View;
 
+fn find_directory(view: &mut View<'_>, who: Credentials<'_>, target: Option<&Target>) -> OpResult<(Ino, Arc<Inode>)> {
+    view.uncleared_root(target)?.map_or_else(|| find(view, who, target, true), Ok)
+}
+
 pub(crate) fn list(view: &mut View<'_>, request: &ListSnapshotsRequest) -> OpResult<ListSnapshotsResponse> {
     let who = Credentials::new(request.caller.as_ref());
-    let (ino, inode) = find(view, who, request.target.as_ref(), true)?;
+    let (ino, inode) = find_directory(view, who, request.target.as_ref())?;
     if !is_dir(&inode) {
         return Err(Errno::ENOTDIR.into());
     }
@@ -21,7 +29,7 @@ pub(crate) fn list(view: &mut View<'_>, request: &ListSnapshotsRequest) -> OpRes
 
 pub(crate) fn change(view: &mut View<'_>, request: &ChangeSnapshotRequest) -> OpResult<ChangeSnapshotResponse> {
     let who = Credentials::new(request.caller.as_ref());
-    let (ino, inode) = find(view, who, request.target.as_ref(), true)?;
+    let (ino, inode) = find_directory(view, who, request.target.as_ref())?;
     if !is_dir(&inode) {
         let text = "only a directory has snapshots: name the directory that contains the file";
         return Err(Error::explained(Errno::ENOTDIR, text.to_owned()).into());

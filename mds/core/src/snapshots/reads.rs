@@ -20,7 +20,7 @@ use super::{read_only, removed, sharing};
 use crate::Namespace;
 use crate::excerpt::{Excerpt, ReadContext, collect_all, for_shell};
 use crate::inode::Inode;
-use crate::interrupt::OpResult;
+use crate::interrupt::{Interrupt, OpResult};
 use crate::permission::Credentials;
 use crate::records::{Key, VersionKind};
 use crate::resolve::{checked_target, find};
@@ -91,8 +91,12 @@ impl PathRead {
         // The walk checks the permissions. A primary name may have been removed, and given to another file.
         let mut request = Request { map: Arc::clone(map), subtree: *subtree, root: *root, path, skipped_to: None };
         let who = Credentials::new(self.operation.caller().and_then(Option::as_ref));
-        let (found, _) = read_tree(&mut request, context, &self.dir, |tree| find(tree, who, None, false))?;
-        if found == number { Ok(request.path) } else { Err(unknown_number().into()) }
+        match read_tree(&mut request, context, &self.dir, |tree| find(tree, who, None, false)) {
+            Ok((found, _)) if found == number => Ok(request.path),
+            // R130: no path leads to a primary name in a replaced tree.
+            Ok(_) | Err(Interrupt::Posix(Errno::ENOENT | Errno::ENOTDIR)) => Err(unknown_number().into()),
+            Err(stop) => Err(stop),
+        }
     }
 }
 
@@ -108,6 +112,8 @@ pub struct SourceRead {
     caller: Option<Caller>,
     /// The subtree that gets the clone.
     destination: SubtreeId,
+    /// The clone replaces a tree.
+    replaces: bool,
 }
 
 impl SourceRead {
@@ -124,7 +130,8 @@ impl SourceRead {
             }
             let snapshot = number_in(names.next()?)?;
             let path = source.path.slice(DIRECTORY.len()..);
-            Some(Self { snapshot, root: Ino(source.base), path, caller: request.caller.clone(), destination })
+            let replaces = request.replaces.is_some();
+            Some(Self { snapshot, root: Ino(source.base), path, caller: request.caller.clone(), destination, replaces })
         };
         parse()
             .ok_or_else(|| Error::new(Reason::InvalidRequest, "the source of a clone is the `in_snapshot` of a Stat"))
@@ -151,6 +158,16 @@ impl SourceRead {
         // The way into `.snapshots` needs the present permission of its directory.
         let Some(dir) = for_shell(context.excerpt.inode(self.root))? else { return Ok(None) };
         let dir = dir.ok_or_else(removed)?;
+        // R130: a base must not become a tree that the cluster has begun to remove.
+        if self.replaces {
+            let Some(top) = for_shell(AtSnapshot(self.snapshot).inode(context.excerpt, self.root))? else {
+                return Ok(None);
+            };
+            if top.clone_state.as_ref().and_then(|state| state.end.as_ref()).is_some_and(|end| end.has_come) {
+                let text = "the new tree is a clone that has ended, and its removal has begun: make it again";
+                return Err(Error::explained(Errno::ESTALE, text.to_owned()));
+            }
+        }
         let who = Credentials::new(self.caller.as_ref());
         for_shell(read_tree(&mut request, context, &dir, |tree| Ok(find(tree, who, None, false)?.1)))
     }

@@ -42,6 +42,10 @@ impl Forest {
 
     /// Forgets the clones that were removed, and the ends of those that were renamed.
     pub(super) fn note_renamed_clones(&mut self) {
+        // A clone in remains may get a path again (R130).
+        if !self.remains.is_empty() {
+            return;
+        }
         for (top, end) in std::mem::take(&mut self.clones) {
             if let Some(place) = self.place_of_id(top) {
                 self.clones.insert(top, end.filter(|end| end.has_come || end.place == place));
@@ -102,7 +106,7 @@ impl Forest {
                 break;
             }
         }
-        assert_eq!(listed.len(), self.clones.len(), "R128: each clone is listed once");
+        assert_eq!(listed.len(), self.clones.len(), "R128: each clone is listed once: {listed:?}");
         let end_of = |info: CloneInfo| (text(&info.path), info.state.unwrap().end.map(|end| (end.at, end.has_come)));
         let expected = self.clones.iter().map(|(top, end)| {
             (format!("/{}", self.path_of_id(*top).unwrap()), end.as_ref().map(|end| (end.at, end.has_come)))

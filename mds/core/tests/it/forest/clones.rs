@@ -89,6 +89,8 @@ impl Forest {
     /// Clones a path of a snapshot. The path of the clone has no symlinks.
     pub fn clone_tree(&mut self, step: Step, (number, from): (u32, &str), to: &str, takes_ownership: bool) {
         let (top, source) = self.way_into(number, false, from);
+        // The source is read from the pool, which has the permissions of the top only after their answer.
+        self.flush(top);
         let taken = &self.snapshots.taken[&number];
         let snapshot = Rc::clone(&taken.model);
         let dir = self.model.find(0, to.rsplit_once('/').map_or("", |(dir, _)| dir), true).unwrap();

@@ -49,7 +49,8 @@ impl Forest {
             let mut removal = Removal::new(&map, &place, 0);
             let mut ids = BTreeMap::from([(top.0, self.remains[&top].id)]);
             while let Some((at, ops)) = removal.next_round() {
-                let results = Vec::from_iter(ops.into_iter().map(|op| self.remove_in_remains(at, &mut ids, op)));
+                let results =
+                    Vec::from_iter(ops.into_iter().map(|op| self.remove_in_remains(at, &mut ids, op, step.uid)));
                 // A rename above a subtree makes the removal begin again.
                 if removal.take(&self.cluster, results).is_err() {
                     break;
@@ -58,7 +59,13 @@ impl Forest {
                     self.meanwhile(step, subtree, random());
                 }
             }
-            assert_eq!(removal.refusal(), None);
+            for number in removal.watched_snapshots() {
+                self.remove_snapshot(*number);
+                self.deliver_map();
+            }
+            if removal.next_round().is_none() && removal.watched_snapshots().is_empty() {
+                assert_eq!(removal.refusal(), None);
+            }
         }
         self.note_renamed_clones();
     }
@@ -81,6 +88,7 @@ impl Forest {
         dirs.retain(|(_, id)| snapshot.is_dir(*id));
         let from = &dirs[if (x / 64).is_multiple_of(2) { 0 } else { x / 128 % dirs.len() }].0;
         let (top, source) = self.way_into(number, false, from);
+        self.flush(top);
         let replaces = Some(ReplaceTree::default());
         let request = CloneTreeRequest {
             caller: caller(step.uid),
@@ -90,6 +98,7 @@ impl Forest {
             ..Default::default()
         };
         let mut id = 0;
+        let clones = self.clones.clone();
         let replaced = self.check(step, Op::CloneTree(request), |forest| {
             forest.model.check(step.uid, forest.map[&top].id, 1)?;
             id = forest.model.replace_tree(forest.now, step.uid, (&snapshot, from), &path)?;
@@ -102,6 +111,7 @@ impl Forest {
         match self.at(subtree).ns.cached_inode(root).unwrap().replaced.as_deref() {
             Some(&Replaced { last_remains: remains @ 1.., .. }) => {
                 self.remains.insert(Ino(remains), Remains { id, late_rename: None });
+                self.clones = clones;
             }
             _ => {
                 self.drop_unstored(id);
@@ -142,6 +152,16 @@ impl Forest {
                     assert_eq!(late.map_err(|error| error.errno), Err(Errno::ENOENT), "R130");
                 }
             }
+            5 => {
+                let root = self.map[&subtree].root;
+                if self.at(subtree).ns.clearing_of(root).is_none() {
+                    return;
+                }
+                let target = Some(Target { base: root.0, ..Target::default() });
+                let list = Op::ListSnapshots(ListSnapshotsRequest { target, ..Default::default() });
+                self.follow(0, 0, list, subtree, vec![None]).unwrap();
+                assert!(self.at(subtree).ns.clearing_of(root).is_some(), "I9: the snapshots wait for a clearing");
+            }
             _ => {
                 let [what, a, b, x] = [8, 16, 24, 32].map(|shift| (x >> shift) as usize);
                 self.step(Step { what: MEANWHILE[what % MEANWHILE.len()], a: a % 96, b: b % 96, x: x as u16, ..step });
@@ -178,11 +198,14 @@ impl Forest {
         subtree: SubtreeId,
         ids: &mut BTreeMap<u64, Id>,
         mut op: Op,
+        user: u32,
     ) -> Result<Reply, pando_proto::Error> {
         self.now += 1;
         let reply = self.follow(0, 0, op.clone(), subtree, vec![None])?;
         let Target { base, path } = op.fields_mut().1[0].as_ref().unwrap().as_ref().unwrap().clone();
         let dir = ids[&base];
+        let is_removal = matches!(reply, Reply::Rmdir(_) | Reply::Unlink(_)) && !path.is_empty();
+        assert!(!is_removal || self.model.may(user, dir, 3), "R130: {op:?} passes the permissions of {user}");
         if matches!(reply, Reply::Unshare(_)) {
             self.flush(subtree);
         }
@@ -196,6 +219,11 @@ impl Forest {
                     |name: &&String| self.store.contains_key(&Key::Dentry(Ino(base), (*name).clone().into()).encode());
                 let kept = Vec::from_iter(self.model.node(dir).names.keys().filter(stored).cloned());
                 self.model.discard_entries(self.now, dir, &kept);
+            }
+            Reply::SetAttr(_) => self.model.set_mode(self.now, dir, 0o700),
+            Reply::ChangeClone(reply) if reply.end.is_none() => {
+                self.model.reveal_remains(self.now, dir, &format!("replaced-{base}"));
+                self.remains.remove(&Ino(base));
             }
             Reply::Rmdir(_) if path.is_empty() => {
                 self.drop_unstored(dir);

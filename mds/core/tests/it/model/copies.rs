@@ -81,6 +81,20 @@ impl Model {
         *self.edit(dir) = before;
     }
 
+    /// Gives remains an entry.
+    pub fn reveal_remains(&mut self, now: i64, remains: Id, name: &str) {
+        let dir = self.node(remains).parent;
+        self.edit(dir).names.insert(name.to_owned(), remains);
+        self.edit(dir).nlink += 1;
+        self.written(now, true, dir);
+    }
+
+    pub fn set_mode(&mut self, now: i64, id: Id, mode: u32) {
+        let node = self.edit(id);
+        (node.mode, node.ctime) = (mode, now);
+        node.copy_mode_to_acl();
+    }
+
     fn may_take_over(&self, uid: u32, id: Id) -> bool {
         match self.node(id).kind {
             FileKind::Directory => self.may(uid, id, 5),

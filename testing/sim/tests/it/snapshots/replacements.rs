@@ -1,7 +1,7 @@
 //! Rollbacks and promotions, and the space that they leave (R130, R131).
 
 use futures_util::future::join_all;
-use pando_client::{CloneLifetime, CloneOptions, Snapshot};
+use pando_client::{CloneLifetime, CloneOptions, QuotaChange, Snapshot};
 use pando_sim::mount::Syscall::*;
 
 use super::*;
@@ -149,5 +149,79 @@ fn r130_the_removal_of_a_replaced_tree_is_no_change_of_the_new_one() {
         c.clone_tree(first.path_in("/s"), "/out/job").await.unwrap();
         sleep(30 * SECOND).await;
         assert_eq!(c.present_snapshot("/s").await.unwrap().number, first.number);
+    });
+}
+
+#[test]
+fn r130_a_write_that_has_set_no_time_cancels_a_promotion() {
+    play(async |world, c| {
+        c.write("/s/f", large('1')).await.unwrap();
+        let job = world.cluster.connect().await.unwrap();
+        let mut writer = None;
+        // The second time, the file is open already.
+        for clone in ["/out/1", "/out/2"] {
+            let since = begin_job(&job, clone).await;
+            if writer.is_none() {
+                writer = Some(open(c, "/s/f").await);
+            }
+            writer.as_ref().unwrap().write_at(0, clone).await.unwrap();
+            assert_eq!(errno(job.promote(clone, "/s", &since).await), Errno::ECANCELED, "{clone}");
+        }
+        writer.unwrap().close().await.unwrap();
+        job.close().await.unwrap();
+        sleep(10 * SECOND).await;
+    });
+}
+
+#[test]
+fn r130_what_its_user_may_not_remove_outlives_a_rollback() {
+    play(async |world, c| {
+        let [owner, other] = [1, 2].map(|id| c.as_user(id, id, []));
+        c.set_permissions("/s", 0o777).await.unwrap();
+        c.chown("/s", Some(1), Some(1)).await.unwrap();
+        world.snapshot("v1").await;
+        file(&owner, "/s/own/f", "goes").await.unwrap();
+        file(&other, "/s/other/f", "stays").await.unwrap();
+        owner.roll_back("/s", "v1").await.unwrap();
+        sleep(30 * SECOND).await;
+        let [rest] = &names(c, "/s").await[..] else { panic!("no rest") };
+        assert_eq!(names(c, &format!("/s/{rest}")).await, ["other"]);
+        holds(c, &format!("/s/{rest}/other/f"), "stays").await;
+    });
+}
+
+#[test]
+fn r130_the_snapshot_of_a_job_below_does_not_keep_a_tree_and_a_named_one_does() {
+    play(async |world, c| {
+        file(c, "/s/a/f", "old").await.unwrap();
+        world.snapshot("v1").await;
+        c.create_snapshot("/s/a", "named").await.unwrap();
+        assert_eq!(errno(c.snapshot_for_promotion("/s").await), Errno::EBUSY);
+        c.remove_snapshot("/s/a", "named").await.unwrap();
+        c.present_snapshot("/s/a").await.unwrap();
+        c.roll_back("/s", "v1").await.unwrap();
+        sleep(120 * SECOND).await;
+        assert_eq!(c.all_snapshots().await.unwrap().len(), 1);
+    });
+}
+
+#[test]
+fn r130_a_clone_whose_removal_has_begun_is_not_promoted() {
+    play(async |world, c| {
+        file(c, "/s/a/f", "first").await.unwrap();
+        file(c, "/s/b/f", "first").await.unwrap();
+        let job = world.cluster.connect().await.unwrap();
+        let since = begin_job(&job, "/out/job").await;
+        // The quota stops the removal half way.
+        c.set_quota("/out/job/a", QuotaChange::default().files(100)).await.unwrap();
+        job.release_clone("/out/job", Duration::ZERO).await.unwrap();
+        while c.try_exists("/out/job/b").await.unwrap() {
+            sleep(SECOND).await;
+        }
+        assert_eq!(errno(job.promote("/out/job", "/s", &since).await), Errno::ESTALE);
+        holds(c, "/s/b/f", "first").await;
+        c.set_quota("/out/job/a", QuotaChange::default().files(0)).await.unwrap();
+        job.close().await.unwrap();
+        sleep(120 * SECOND).await;
     });
 }
