@@ -50,6 +50,7 @@ impl Call {
 
     /// Registers an open file. `found` has its attributes if it uses pages. `size` is its size, as far as it is known.
     pub fn opened(&self, file: CachedFile, mode: OpenMode, found: Option<&Covered<Metadata>>, size: u64) -> Opened {
+        self.mount.listing_credit.note_use();
         let kernel = &self.mount.kernel;
         // Without waiting requests, this is the session thread, so no further one begins.
         let may_store = mode.only_reads && self.mount.waiting.lock().is_empty();

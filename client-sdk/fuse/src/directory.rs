@@ -62,7 +62,8 @@ impl Listed {
         let Self { call, cache, .. } = self;
         let kernel = &call.mount.kernel;
         // The pages of an open file may need work before the kernel gets a new size (R44).
-        if call.is_in_snapshot()
+        if self.listing.is_bare
+            || call.is_in_snapshot()
             || listed.kind != FileType::RegularFile
             || kernel.pages(|pages| pages.is_open(listed.ino))
         {
@@ -104,6 +105,7 @@ impl Call {
                 .set(FopenFlags::FOPEN_KEEP_CACHE, kernel.open_pages(&cache, found) && !kernel.needs_listing(self.ino));
         }
         let mut listing = Listing::new(cached.is_some(), small.is_some(), parent);
+        listing.is_bare = small.is_some_and(|found| self.mount.listing_credit.is_bare(found.value.entries()));
         listing.snapshots = snapshots.map(|(_, ino)| ino);
         Ok(Opened { handle: self.mount.directories.add(Mutex::new(listing)), flags })
     }

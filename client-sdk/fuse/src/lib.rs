@@ -22,6 +22,7 @@
 //! | `moved_dirs.rs` | directories that another client has moved (R112) |
 //! | `call/stat_process.rs` | calls on this mount by another process, which make the kernel take a size or move a name |
 //! | `files.rs`, `listing.rs`, `lock_table.rs` | open files, open directories, holders of locks |
+//! | `listing_credit.rs` | the listings that come without attributes |
 //! | `convert.rs`, `listing_reply.rs` | attributes, flags, errors and listings in the form of the kernel |
 //!
 //! Leases and write-back are in [`pando_client::Cache`], and new sessions in [`pando_client::ReconnectingCache`].
@@ -41,6 +42,7 @@ mod filesystem;
 mod frame;
 mod kernel_cache;
 mod listing;
+mod listing_credit;
 mod listing_reply;
 mod lock_table;
 mod locks;

@@ -116,6 +116,8 @@ pub struct Source<'s, F> {
 pub struct Listing {
     /// The kernel may keep the listing.
     pub is_cached: bool,
+    /// The listing answers no lookups.
+    pub is_bare: bool,
     /// A listing from the beginning has the order of the hashes.
     is_small: bool,
     /// The inode of `..`. 0 if the rank has not named it.
@@ -150,6 +152,7 @@ impl Listing {
     pub fn forget_pages(&mut self) {
         *self = Self {
             version: self.version,
+            is_bare: self.is_bare,
             snapshots: self.snapshots,
             ..Self::new(self.is_cached, self.is_small, self.parent)
         };

@@ -22,6 +22,7 @@ use crate::files::{Handles, MountedFile};
 use crate::frame::MountedFrame;
 use crate::kernel_cache::KernelCache;
 use crate::listing::{MountedDirectory, RecentPages};
+use crate::listing_credit::ListingCredit;
 use crate::lock_table::LockTable;
 use crate::metrics::MountMetrics;
 use crate::options::MountOptions;
@@ -76,6 +77,7 @@ pub struct Mounted {
     pub processes: Processes,
     pub removers: Removers,
     pub recent_pages: RecentPages,
+    pub listing_credit: ListingCredit,
     /// The last attributes of inodes other than files. The kernel may use them after their removal, for example as a
     /// working directory.
     pub last_attributes: Mutex<LruCache<u64, FileAttr>>,
@@ -128,6 +130,7 @@ impl Mounted {
             locks: LockTable::default(),
             processes: Processes::new(),
             removers: Removers::default(),
+            listing_credit: ListingCredit::default(),
             recent_pages: RecentPages::default(),
             last_attributes: Mutex::new(LruCache::new(MAX_LAST_ATTRIBUTES)),
             link_targets: Mutex::new(LruCache::new(MAX_LINK_TARGETS)),

@@ -41,6 +41,7 @@ impl Call {
         let found = Covered { value, coverage };
         let (attributes, timeout) = self.attributes(cache, &found);
         if found.value.is_file() {
+            self.mount.listing_credit.note_use();
             kernel.update_pages(cache, &found.value, None).await;
         }
         if found.value.is_dir()
