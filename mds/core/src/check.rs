@@ -76,12 +76,30 @@ pub fn inode_in(key: &Key, value: &Bytes) -> Result<Option<InodeRecord>, Error> 
     }
 }
 
+/// Checks a record that is compared with no other one, because it ends independently of its inode (R100, R126).
+///
+/// Errors: the value cannot be read.
+pub fn check_alone(key: &Key, value: &Bytes) -> Result<(), Error> {
+    match key {
+        Key::NameVersion(..) => decode_record::<NameVersionRecord>(value).map(drop),
+        Key::RemovedName(..) => decode_record::<RemovedNameRecord>(value).map(drop),
+        Key::Clone(_) | Key::CloneEnd(_) => decode_record::<CloneEnd>(value).map(drop),
+        Key::Range(_) => decode_record::<RangeRecord>(value).map(drop),
+        Key::Index(_, 0) => decode_record::<IndexHead>(value).map(drop),
+        Key::Index(..) => {
+            let page: IndexPage = decode_record(value)?;
+            page.entries.iter().try_for_each(|entry| decode_record::<InodeRecord>(&entry.inode).map(drop))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns the inodes whose parts need a record. A dentry concerns its directory, and the inode that it names. A
 /// clone also concerns the inode whose content it shares.
 pub fn inodes_of_record(key: &Key, value: &Bytes) -> [Option<Ino>; 2] {
     match key {
         Key::Dentry(dir, _) => [Some(*dir), decode_record::<DentryRecord>(value).ok().map(|it| Ino(it.ino))],
-        Key::Purge(ino) | Key::RemovedName(ino, ..) => [Some(*ino), None],
+        Key::Purge(ino) => [Some(*ino), None],
         Key::MovedBody(_, ino) | Key::KeptBody { ino, .. } => [Some(*ino), None],
         _ => {
             let origin = inode_in(key, value).ok().flatten().and_then(|inode| inode.origin);
@@ -154,18 +172,11 @@ impl TreeCheck {
             }
             Key::BackLink(ino, dir, name) => self.count_name(Name::new(*dir, name, *ino), -1),
             Key::MovedBody(..) | Key::KeptBody { .. } => self.add_body(key.clone(), body_length(value)?),
-            Key::NameVersion(..) => drop(decode_record::<NameVersionRecord>(value)?),
             Key::Purge(ino) => drop(self.purges.insert(*ino)),
             Key::Orphan(_) => self.orphan_count += 1,
-            Key::Clone(_) | Key::CloneEnd(_) => drop(decode_record::<CloneEnd>(value)?),
-            Key::Index(_, 0) => drop(decode_record::<IndexHead>(value)?),
-            Key::Index(..) => drop(decode_record::<IndexPage>(value)?),
-            Key::Range(_) => drop(decode_record::<RangeRecord>(value)?),
             Key::Version(..) => self.version_count += 1,
             Key::SavedInode(ino) => self.add_saved_inode(*ino, decode_record(value)?),
-            // R100: a removed name and its inode end independently.
-            Key::RemovedName(..) => drop(decode_record::<RemovedNameRecord>(value)?),
-            _ => {}
+            _ => check_alone(key, value)?,
         }
         if let Some(ino) = InodeRecords::owner(key).filter(|ino| self.part.contains(*ino)) {
             self.inodes.entry(ino).or_default().add(key, value)?;

@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 pub use pando_mds_core::check::Finding;
-use pando_mds_core::check::{InodeProblem, TreeCheck, body_length, body_length_in_head};
+use pando_mds_core::check::{InodeProblem, TreeCheck, body_length, body_length_in_head, check_alone};
 use pando_mds_core::records::Key;
 use pando_mds_core::repair::Way;
 pub use pando_mds_core::repair::{LOST_AND_FOUND, LOST_BYTES_XATTR, Loss, Move, Plan};
@@ -53,8 +53,10 @@ pub use repair::{Applied, apply, check_repairable};
 const PARALLEL_SHARDS: usize = 32;
 /// Number of other reads at the same time.
 const PARALLEL_READS: usize = 8;
-/// First byte after the kinds of records that the check needs: the later ones belong to requests and batches.
+/// First byte after the records of the tree. Those of requests and batches follow.
 const END_OF_TREE: &[u8] = b"q";
+/// The bounds of the records of indexes and clones.
+const CLONE_RECORDS: [&[u8]; 2] = [b"t", b"u"];
 /// The bodies are the first records of a shard, and end before this key.
 const END_OF_BODIES: &[u8] = b"c";
 /// Each body may need a seek of the disk (R84), and a page has to be complete before its request is repeated. So pages of
@@ -276,9 +278,16 @@ async fn collect_shard(
             .update(|count| if began.elapsed() < PAGE_TIME { MAX_PAGE_BODIES.min(2 * count) } else { MIN_PAGE_BODIES });
         page
     });
+    let add_record = |(key, value)| collected.borrow_mut().add_record(shard, key, value, options);
     while let Some(page) = pages.next().await? {
-        let mut collected = collected.borrow_mut();
-        page.into_iter().try_for_each(|(key, value)| collected.add_record(shard, key, value, options))?;
+        page.into_iter().try_for_each(add_record)?;
+    }
+    if pools.map.current().last_cut() > 0 {
+        let [first, end] = CLONE_RECORDS.map(Bytes::from_static);
+        let mut pages = Pages::new(first, |from: Bytes| pools.records.scan(shard, from, end.clone(), 0));
+        while let Some(page) = pages.next().await? {
+            page.into_iter().try_for_each(add_record)?;
+        }
     }
     Ok(())
 }
@@ -297,6 +306,9 @@ impl Collected {
                 }
             }
             return Ok(());
+        }
+        if let Err(error) = check_alone(&decoded, &value) {
+            self.suspicions.push(Suspicion::Record(shard, Bytes::copy_from_slice(&key), error.message));
         }
         self.inodes += u64::from(matches!(decoded, Key::Inode(_)));
         self.parts.add(&Item::Record { shard, key, value })

@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_cluster_map::{ClusterMap, TransactionId};
-use pando_mds_core::check::{Finding, InodeRecords, Name, body_length, needed_body};
+use pando_mds_core::check::{Finding, InodeRecords, Name, TreeCheck, body_length, needed_body};
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::{Key, VersionKind};
 use pando_mds_core::stored_body;
@@ -104,7 +104,7 @@ async fn look_at(pools: &Pools, suspicion: Suspicion) -> Result<Option<(Suspicio
         Suspicion::Record(shard, key, _) => {
             let found = pools.records.get(*shard, vec![key.clone()]).await?;
             let still = Key::decode(*shard, key).zip(found.into_iter().flatten().next());
-            let is_wrong = still.is_some_and(|(key, value)| InodeRecords::default().add(&key, &value).is_err());
+            let is_wrong = still.is_some_and(|(key, value)| TreeCheck::default().add(&key, &value).is_err());
             is_wrong.then(Vec::new)
         }
     };

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use pando_client::{Client, OpenOptions};
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::{FORMAT, Key};
+use pando_mds_core::snapshots::IndexedDir;
 use pando_osd_client::{ObjectClient, RecordClient};
 use pando_proto::Ino;
 use pando_proto::ids::DATA_POOL;
@@ -54,6 +55,24 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 
+/// Gives records of one shard a value, past the ranks.
+async fn overwrite(client: &Client, records: &RecordClient, keys: &[Key], value: &[u8]) {
+    // The OSD accepts a batch of each subtree in the map. This one does not use the shard itself.
+    let map = client.map();
+    let (stranger, subtree) = map.subtrees.last_key_value().unwrap();
+    let shard = keys[0].shard();
+    records.raise_fence(shard, *stranger, subtree.epoch).await.unwrap();
+    let commit = CommitRequest {
+        shard: shard.0.into(),
+        subtree: stranger.0,
+        epoch: subtree.epoch.0,
+        batch: 1,
+        puts: keys.iter().map(|key| Record { key: key.encode(), value: [&[FORMAT], value].concat().into() }).collect(),
+        ..Default::default()
+    };
+    records.commit(commit).await.unwrap();
+}
+
 /// Raises the link count of one file, deletes the object of another one, and writes an object that belongs to no file.
 async fn damage(mons: &str) -> [u64; 3] {
     let client = Client::builder(mons).connect().await.unwrap();
@@ -62,27 +81,13 @@ async fn damage(mons: &str) -> [u64; 3] {
     let linked = Ino(client.metadata("/linked").await.unwrap().ino());
     let large = client.metadata("/large").await.unwrap().ino();
     let shutdown = Shutdown::default();
-    let newest = client.map();
-    let (stranger, subtree) = newest.subtrees.last_key_value().unwrap();
     let map = client.mon().unwrap().watch(client.map(), shutdown.clone());
     let records = RecordClient::new(Arc::new(TcpNet), map.clone(), shutdown.clone());
-    let key = Key::Inode(linked).encode();
-    let stored = records.get(linked.shard(), vec![key.clone()]).await.unwrap().remove(0).unwrap();
+    let key = Key::Inode(linked);
+    let stored = records.get(linked.shard(), vec![key.encode()]).await.unwrap().remove(0).unwrap();
     let mut inode: InodeRecord = decode_record(&stored).unwrap();
     inode.nlink += 1;
-    let value = Bytes::from([&[FORMAT][..], &inode.encode_to_vec()].concat());
-    // The OSD accepts a batch of each subtree in the map. This one does not use the shard itself.
-    let (stranger, epoch) = (*stranger, subtree.epoch);
-    records.raise_fence(linked.shard(), stranger, epoch).await.unwrap();
-    let commit = CommitRequest {
-        shard: linked.shard().0.into(),
-        subtree: stranger.0,
-        epoch: epoch.0,
-        batch: 1,
-        puts: vec![Record { key, value }],
-        ..Default::default()
-    };
-    records.commit(commit).await.unwrap();
+    overwrite(&client, &records, &[key], &inode.encode_to_vec()).await;
 
     // A session numbers its mutations, so this one must not have written objects before.
     let other = Client::builder(mons).connect().await.unwrap();
@@ -209,5 +214,30 @@ fn r102_the_copy_of_an_object_is_damage_only_without_a_version() {
     let found = objects(&String::from_utf8_lossy(&pando(&up.mons, &["fsck", "--json"]).stdout));
     assert_eq!((&found[0]["kind"], &found[0]["path"]), (&"leaked-object".into(), &"/leaked".into()));
     assert_eq!(found[1]["problems"], 1);
+    assert_eq!(up.stop(), Some(0));
+}
+
+#[test]
+fn r126_damaged_records_of_clones_and_indexes_are_found() {
+    let dir = tempfile::tempdir().unwrap();
+    let up = Up::run(up_command(&dir.path().join("data"), &["--engine", "memory"]));
+    for line in
+        ["mkdir -p /a/b", "snapshot create /a v1", "snapshot index /a v1", "clone /a/.snapshots/v1 /c", "ls /c", "fsck"]
+    {
+        stdout(&pando(&up.mons, &Vec::from_iter(line.split(' '))));
+    }
+    let ino = Ino::new(Ino::ROOT.shard(), 1 << 40).unwrap();
+    let indexed = IndexedDir { snapshot: 1, loss_number: 0, dir: ino };
+    let keys = [Key::Index(indexed, 0), Key::Index(indexed, 1), Key::Range(ino), Key::Clone(ino), Key::CloneEnd(ino)];
+    block_on(async {
+        let client = Client::builder(&up.mons).connect().await.unwrap();
+        let shutdown = Shutdown::default();
+        let map = client.mon().unwrap().watch(client.map(), shutdown.clone());
+        overwrite(&client, &RecordClient::new(Arc::new(TcpNet), map, shutdown.clone()), &keys, &[0xff]).await;
+        shutdown.stop();
+        client.close().await.unwrap();
+    });
+    let found = objects(&String::from_utf8(pando(&up.mons, &["fsck", "--quick", "--json"]).stdout).unwrap());
+    assert_eq!(found.iter().filter(|line| line["kind"] == "record").count(), keys.len(), "{found:?}");
     assert_eq!(up.stop(), Some(0));
 }
