@@ -176,7 +176,6 @@ const RULES: &[Rule] = &[
             "ListSnapshots",
             "ReadTrash",
             "ChangeClone",
-            "ListClones",
         ],
         roles: USERS_OF_FILES,
         is_logged: false,
@@ -184,7 +183,7 @@ const RULES: &[Rule] = &[
     // A mon asks on behalf of an administrator.
     Rule {
         service: "pando.mds.v1.NamespaceService",
-        methods: &["GetUsage"],
+        methods: &["GetUsage", "ListClones"],
         roles: &[Mon, Admin, Client],
         is_logged: false,
     },

@@ -75,6 +75,13 @@ test("only an administrator descends into the usage, and each visitor sees the u
   await tab.close();
 });
 
+test("only an administrator sees the clones", async () => {
+  await box.run("pando clone /private-dir /private-clone");
+  assert.equal(await status(`${bearer(await consoleOf("screen"))} ${URL}api/clones`), 403);
+  assert.match(await curl(`${bearer(await consoleOf("admin.root"))} ${URL}api/clones`), /private-clone/);
+  await box.run("pando rm -r /private-clone /private-dir");
+});
+
 test("without a ticket, no page and no call has data", async () => {
   const tab = await Tab.open(browser, URL);
   for (const name of PAGES) {
