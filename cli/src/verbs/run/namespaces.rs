@@ -15,7 +15,7 @@ use crate::failure::Failure;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Users {
     All,
-    /// The job has a user namespace. Files of other users cannot be changed there.
+    /// The job has a user namespace, or acts as the user of `--uid`. It cannot change the files of other users.
     OnlyOwn,
 }
 

@@ -48,6 +48,8 @@ pub fn run(session: &Session, args: &RunArgs, at: &Path) -> Result<(), Failure> 
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     std::env::set_current_dir("/").map_err(|error| Failure::local("/", &error))?;
     let users = namespaces::create(at)?;
+    // The cluster removes the clone as the user of `--uid`, so the program has to act as that user.
+    let users = if session.ids().0 == 0 { users } else { Users::OnlyOwn };
     crate::run(async {
         // A CI system may signal all processes of a job. The program needs its files until it has ended.
         let _ignored = Interrupts::watch()?;
@@ -93,8 +95,12 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
     let mut outcome = served;
     let released = async {
         look(&patient, job.args, (&path, top.ino())).await?;
-        if let Some(since) = since.filter(|_| ending == Ending::Succeeded && outcome.is_ok()) {
-            outcome = workspace::promote(session, &patient, job.args, &path, &since).await;
+        if let Some(since) = since
+            && ending == Ending::Succeeded
+        {
+            if outcome.is_ok() {
+                outcome = workspace::promote(session, &patient, job.args, &path, &since).await;
+            }
             kept_for = outcome.is_err().then(|| job.args.keep_on_failure.unwrap_or(UNPROMOTED_TIME));
         }
         match patient.release_clone(&path, kept_for.unwrap_or_default()).await {

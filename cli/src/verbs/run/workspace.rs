@@ -77,6 +77,10 @@ pub async fn make(
     users: Users,
     to: &Path,
 ) -> Result<Workspace, Failure> {
+    if let Some(parent) = &args.parent {
+        let found = client.metadata(parent).await;
+        found.map_err(|error| Failure::from(error).hint(Errno::ENOENT, "--in names a directory in the cluster"))?;
+    }
     let (from, since) = source_of(session, client, args).await?;
     let lifetime = CloneLifetime::AfterSession(args.keep_on_failure.unwrap_or_default());
     let options = CloneOptions::default().lifetime(Some(lifetime));
@@ -86,7 +90,7 @@ pub async fn make(
     };
     let exact = exact.filter(|cloned| !cloned.as_ref().is_err_and(|error| error.errno() == Errno::EPERM));
     // A credential may limit root too.
-    let is_exact = exact.is_some() && session.uid == 0 && session.credential.is_none();
+    let is_exact = exact.is_some() && session.credential.is_none();
     let cloned = match exact {
         Some(cloned) => cloned,
         None => clone::clone_as_own(session, client, &from, to, options).await.map(|(top, _)| top),
