@@ -12,6 +12,7 @@ use pando_mds_core::clones::{ClonePlace, EndPace, Removal, read_place};
 use pando_mds_core::records::Key;
 use pando_proto::mon::RemoveSnapshots;
 use pando_proto::mon::change_snapshots_request::Change;
+use pando_proto::random::mix;
 use pando_proto::{Error, Ino};
 
 use super::Sweep;
@@ -23,6 +24,9 @@ use crate::results::not_served;
 const PARALLEL_CLONES: usize = 8;
 /// A larger clone goes on in the next pass, so that it holds no other one up.
 const TURN: Duration = Duration::from_secs(10);
+/// The time for which a removal begins again at once, and the longest pause before that.
+const RETRY_TIME: Duration = Duration::from_secs(3);
+const MAX_RETRY_PAUSE_MILLIS: u64 = 200;
 
 pub(super) struct CloneJob<'a> {
     sweep: &'a Sweep,
@@ -34,6 +38,21 @@ pub(super) struct CloneJob<'a> {
 impl<'a> CloneJob<'a> {
     pub fn new(sweep: &'a Sweep) -> Self {
         Self { sweep, pace: RefCell::default(), unfinished: RefCell::default() }
+    }
+
+    /// Works on a clone, and begins again after a passing error. The removal of a subtree's root always meets one.
+    async fn work_with_retries(&self, top: Ino, ended_holder: u64, status: &JobStatus) -> Result<(), Error> {
+        let clock = &self.sweep.clock;
+        let deadline = clock.boottime() + RETRY_TIME;
+        loop {
+            match self.work_on(top, ended_holder, status).await {
+                Err(error) if error.is_retryable() && clock.boottime() < deadline => {}
+                outcome => return outcome,
+            }
+            // Merges into one parent refuse each other, so they must not stay in step.
+            let pause = mix(top.0 ^ clock.wall_nanos().cast_unsigned()) % MAX_RETRY_PAUSE_MILLIS;
+            tokio::time::sleep(Duration::from_millis(pause)).await;
+        }
     }
 
     /// Lets the owner of a clone check its end, and then removes it for one turn.
@@ -100,7 +119,7 @@ impl ClusterJob for CloneJob<'_> {
         let is_whole = for_each_page(deps, status, Key::clone_ends(), || true, find_due).await.is_ok();
         this.unfinished.borrow_mut().retain(|top, _| due.borrow().iter().any(|(other, _)| other == top));
         let work_on = async |(top, ended_holder)| {
-            let outcome = this.work_on(top, ended_holder, status).await;
+            let outcome = this.work_with_retries(top, ended_holder, status).await;
             this.pace.borrow_mut().note_outcome(top, outcome, this.sweep.now());
         };
         stream::iter(due.take()).for_each_concurrent(PARALLEL_CLONES, &work_on).await;
