@@ -72,8 +72,8 @@ impl Client {
     /// # Ok(()) }
     /// ```
     ///
-    /// Errors: ECANCELED if the base has changed; ESTALE if `since` or `tree` has ended; EPERM unless the user owns both trees; as
-    /// [`roll_back`](Self::roll_back).
+    /// Errors: ECANCELED if the base has changed; EDQUOT if `tree` exceeds a quota of the base; ESTALE if `since` or
+    /// `tree` has ended; EPERM unless the user owns both trees; as [`roll_back`](Self::roll_back).
     pub async fn promote(&self, tree: impl AsRef<Path>, base: impl AsRef<Path>, since: &Snapshot) -> Result<()> {
         let base = base.as_ref();
         let (found, tree) = self.stat_with_path(&check(tree.as_ref())?, true).await?;

@@ -21,6 +21,8 @@ pub struct Config {
     pub data_pool: PoolId,
     /// The number of the last loss of a placement group, or 0 (R125).
     pub last_loss: u64,
+    /// The part of the subtree that a clone may have replaced (R132).
+    pub old_trees: crate::clones::OldTrees,
     /// Open handles a session may have (EMFILE beyond).
     pub max_handles_per_session: usize,
     /// Largest file in bytes (EFBIG beyond).
@@ -55,6 +57,7 @@ impl Default for Config {
             object_size: 4 << 20,
             data_pool: pando_proto::ids::DATA_POOL,
             last_loss: 0,
+            old_trees: Default::default(),
             max_handles_per_session: 65_536,
             max_file_size: 1 << 50,
             max_xattr_bytes: 64 << 10,

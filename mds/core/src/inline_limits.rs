@@ -97,6 +97,8 @@ impl Namespace {
         let Some(new) = staged.inode.as_ref().filter(|inode| is_dir(inode)) else { return };
         if let Some(Slot::Present(old)) = self.cache.peek(staged.ino).map(|node| &node.inode)
             && ((old.parent, old.inline_limit_plus_one) != (new.parent, new.inline_limit_plus_one)
+                // R132: an old tree begins or ends.
+                || old.replaced != new.replaced
                 // R124: only a directory with subdirectories can be in the path of a child subtree.
                 || new.nlink > 2 && old.name != new.name && !self.bounds.children.is_empty())
         {

@@ -89,9 +89,19 @@ pub(crate) fn shared_size(inode: &Inode) -> u64 {
     inode.size.saturating_sub(counted_size(inode))
 }
 
-/// Returns the bytes of a file that count for usage and quotas. A content in a snapshot counts for that (R106). A lent
-/// content counts for each file that keeps it, because its source may be gone (R109).
+/// Returns true if an inode has an origin that counts for usage and quotas (R133).
+pub(crate) fn has_counted_origin(inode: &Inode) -> bool {
+    inode.origin.as_ref().is_some_and(|origin| origin.is_counted)
+}
+
+/// Returns the bytes of a file that count for usage and quotas.
 pub fn counted_size(inode: &Inode) -> u64 {
+    if has_counted_origin(inode) { inode.size.max(held_size(inode)) } else { held_size(inode) }
+}
+
+/// Returns the bytes that a file holds. A content in a snapshot counts for that (R106). A lent content counts for each
+/// file that keeps it, because its source may be gone (R109).
+pub(crate) fn held_size(inode: &Inode) -> u64 {
     match inode.origin.as_deref() {
         None => inode.size,
         Some(origin) if origin.snapshot == 0 => inode.size.max(origin.lent_bytes),

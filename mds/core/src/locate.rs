@@ -6,7 +6,6 @@ use smallvec::SmallVec;
 
 use crate::Namespace;
 use crate::api::{Context, Fetch, Located};
-use crate::clones::replacement::is_remains;
 use crate::inode::is_dir;
 use crate::interrupt::Interrupt;
 use crate::permission::Credentials;
@@ -20,6 +19,7 @@ impl Namespace {
         let mut view = View::new(self, ctx);
         // R127: the map names only stored directories.
         let found = find(&mut view, Credentials::new(None), Some(target), true)
+            .and_then(|(ino, inode)| view.check_splittable(ino).map(|()| (ino, inode)))
             .and_then(|(ino, inode)| view.check_stored(ino, &inode).map(|()| (ino, inode)));
         if !matches!(found, Err(Interrupt::Missing)) {
             view.forget_foreign();
@@ -31,9 +31,7 @@ impl Namespace {
             Err(Interrupt::Error(error)) => Located::Refused(*error),
             Err(_) => Located::Refused(Error::new(Reason::Unavailable, "the directory changes now: try again")),
             Ok((ino, _)) if ino == root => refuse("this is the root of a subtree already"),
-            Ok((_, inode)) if !is_dir(&inode) || inode.dead || is_remains(&inode) => {
-                refuse("only a directory can become a subtree")
-            }
+            Ok((_, inode)) if !is_dir(&inode) || inode.dead => refuse("only a directory can become a subtree"),
             Ok((ino, inode)) => Located::Directory {
                 ino,
                 parent_dir: Ino(inode.parent),

@@ -194,6 +194,13 @@ impl Namespace {
             } else if has_range && !had_range {
                 self.cache.forget_names(staged.ino);
             }
+            // R130: a fetch that is under way may bring names of the tree that this change replaces.
+            if staged.ino == self.config.root
+                && let Some((old, new)) = self.cache.peek_inode(staged.ino).zip(staged.inode.as_deref())
+                && old.unfilled_ino != new.unfilled_ino
+            {
+                self.cache.abandon_all_fetches();
+            }
             self.cache.set_inode(staged.ino, staged.inode, staged.is_new_dir && !has_range, batch);
         }
         for (dir, name, value) in memory.names {

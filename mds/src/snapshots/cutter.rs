@@ -86,6 +86,18 @@ impl Cutter {
         Ok(!self.has_change_mark(snapshot.number).await?)
     }
 
+    /// Waits until the map holds the subtrees below a tree for the replacement with this number (R132).
+    pub async fn await_hold(&self, top: SubtreeId, number: u64) -> Result<(), Error> {
+        let mut maps = self.maps.clone();
+        let waiting = async {
+            while !maps.current().holds_children(top, number) {
+                maps.changed().await;
+            }
+            Ok(())
+        };
+        within(RETRY_TIME, "the mons are too slow", waiting).await
+    }
+
     async fn has_change_mark(&self, number: u32) -> Result<bool, Error> {
         let map = self.maps.current();
         read_pool(&*self.backends.records, |excerpt| has_change_mark(excerpt, &map, number)).await

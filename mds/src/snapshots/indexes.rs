@@ -7,13 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::api::Fetched;
+use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_mds_core::snapshots::{
     Filling, IndexCache, IndexedDir, MAX_SLICE_INODES, NamesRead, SharedBody, SliceRead, derive_inodes, is_indexed,
     origin_of_top,
 };
 use pando_mon_client::MapWatch;
-use pando_proto::mds::Origin;
+use pando_proto::mds::{IndexHead, Origin};
 use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::mon::{Snapshot, WantedIndex};
 use pando_proto::{Errno, Error, Ino, Reason, ShardId};
@@ -139,6 +140,13 @@ impl Indexes {
             }
             tokio::time::sleep(WAIT_PAUSE).await;
         }
+    }
+
+    /// Reads the totals of an origin, if it has an index.
+    pub async fn read_head(&self, map: &ClusterMap, origin: &Origin) -> Result<Option<IndexHead>, Error> {
+        let key = IndexedDir::of(origin, map.last_loss()).head();
+        let found = self.backends.records.get(key.shard(), vec![key.encode()]).await?;
+        found.iter().flatten().next().map(decode_record).transpose()
     }
 
     /// Does as [`Self::request`] for a whole snapshot.

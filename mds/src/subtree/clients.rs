@@ -16,6 +16,7 @@ use super::counting::CountingEvent;
 use super::cut::CutEvent;
 use super::errors::{overloaded, retry_now, stale_route};
 use super::job::{Job, ReplyTo, Work};
+use super::jobs::WaitFor;
 use super::leases::LeaseEvent;
 use super::messages::{Call, Submit};
 use super::orphans::OrphanEvent;
@@ -205,6 +206,7 @@ impl Subtree {
         self.namespace.set_object_size(map.object_size());
         self.namespace.set_data_pool(map.data_pool());
         self.namespace.set_last_loss(map.last_loss());
+        self.namespace.set_old_trees(map);
         self.namespace.set_coverage(Coverage::of(map, self.own.subtree));
         self.namespace.ledger_mut().set_wanted_indexes(map.wanted_indexes());
         // The next owner may have an older map, and must not find records from a later one.
@@ -216,6 +218,9 @@ impl Subtree {
         if let Some(bounds) = self.view.take_new_bounds(&self.deps.topology) {
             self.namespace.set_bounds(bounds);
             self.revoke_leases_without_right();
+        }
+        if self.cuts.replacements.set_standing(self.view.map.standing_of(self.own.subtree)) {
+            self.resume_jobs(WaitFor::Cut, Ok(()));
         }
     }
 

@@ -6,12 +6,13 @@
 //! checks its own children. So a change goes down the tree of subtrees, whatever has caused it: a new limit, a rename, a
 //! split or a merge.
 //!
-//! The same check keeps the path to each child in the map (R124).
+//! The same check keeps the path to each child in the map (R124), and its standing (R132).
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_cluster_map::Feature;
+use pando_cluster_map::{Feature, Standing};
 use pando_mds_core::DirectoryLimit;
 use pando_mds_core::api::Outcome;
 use pando_proto::SubtreeId;
@@ -29,9 +30,9 @@ const CHECK_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// State of the checks.
 #[derive(Debug, Default)]
 pub(super) struct LimitCheck {
-    /// Version of the limits that were checked last, and whether the map could hold paths then. `None`: they have to be
-    /// checked.
-    checked: Option<(u64, bool)>,
+    /// Version of the limits that were checked last, whether the map could hold paths then, and the standing of living
+    /// children. `None`: they have to be checked.
+    checked: Option<(u64, bool, Standing)>,
     /// A check or a proposal is under way.
     is_running: bool,
 }
@@ -40,7 +41,8 @@ impl Subtree {
     /// Begins a check if limits may have changed since the last one. Called at the end of each turn.
     pub(super) fn check_inherited_limits(&mut self) {
         let Some(version) = self.namespace.limits_version() else { return };
-        let version = (version, self.view.map.supports(Feature::WholePaths));
+        let version =
+            (version, self.view.map.supports(Feature::WholePaths), self.cuts.replacements.standing_of_children());
         if self.limit_check.is_running || self.limit_check.checked == Some(version) {
             return;
         }
@@ -50,7 +52,7 @@ impl Subtree {
 
     /// Compares the map with the limits in force. Returns the job if records are missing.
     pub(super) fn run_limit_check(&mut self, job: Job) -> Option<(Job, Outcome)> {
-        let limits = match self.namespace.inherited_limits() {
+        let in_force = match self.namespace.inherited_limits() {
             Ok(limits) => limits,
             Err(fetches) => return Some((job, Outcome::Missing(fetches))),
         };
@@ -58,12 +60,24 @@ impl Subtree {
             Ok(paths) => paths,
             Err(fetches) => return Some((job, Outcome::Missing(fetches))),
         };
+        let replaced = match self.namespace.replaced_children() {
+            Ok(replaced) => replaced,
+            Err(fetches) => return Some((job, Outcome::Missing(fetches))),
+        };
         self.end_job(&job);
         paths.retain(|child, path| self.lacks_path(*child, path));
-        let outdated =
-            limits.into_iter().filter(|(child, limit)| self.is_outdated(*child, *limit) || paths.contains_key(child));
-        let mut limits: Vec<_> =
-            outdated.map(|(child, limit)| to_proto(child, limit, paths.get(&child).cloned())).collect();
+        let living = self.cuts.replacements.standing_of_children();
+        let mut limits = Vec::new();
+        for (child, limit) in in_force {
+            let mut entry = to_proto(child, limit, paths.remove(&child));
+            let standing = if replaced.contains(&child) { Standing::Replaced } else { living };
+            if self.view.map.subtrees.get(&child).is_some_and(|known| known.standing != standing) {
+                entry.standing = Some(standing.into());
+            }
+            if self.is_outdated(child, limit) || entry.parent_dir_path.is_some() || entry.standing.is_some() {
+                limits.push(entry);
+            }
+        }
         if limits.len() > MAX_LIMITS_PER_PROPOSAL {
             limits.truncate(MAX_LIMITS_PER_PROPOSAL);
             // A map that only has new paths causes no check.
@@ -75,9 +89,13 @@ impl Subtree {
         }
         let (parent, parent_epoch) = (self.own.subtree.0, self.own.epoch.0);
         let maps = self.deps.maps.clone();
-        let proposing =
-            self.deps.backends.mons.set_inherited_limits(SetInheritedLimitsRequest { parent, parent_epoch, limits });
+        let mons = Rc::clone(&self.deps.backends.mons);
+        // I2: the map must not show a replacement that can still be lost.
+        let awaited = if replaced.is_empty() { None } else { self.commits.unsettled() };
+        let settling = self.pool_reads.settled(awaited.map(|(_, newest)| newest));
         self.tasks.spawn(async move {
+            settling.await;
+            let proposing = mons.set_inherited_limits(SetInheritedLimitsRequest { parent, parent_epoch, limits });
             // The next check compares with the new map. With the old one, it would miss a rename back.
             let result = match proposing.await {
                 Ok(epoch) => maps.wait_for(epoch, CHECK_RETRY_DELAY).await.map(drop),
@@ -118,5 +136,11 @@ impl Subtree {
 
 fn to_proto(child: SubtreeId, limit: Option<DirectoryLimit>, parent_dir_path: Option<Bytes>) -> InheritedLimit {
     let directory = limit.map_or(0, |limit| limit.directory.0);
-    InheritedLimit { subtree: child.0, bytes: limit.map(|limit| limit.bytes), directory, parent_dir_path }
+    InheritedLimit {
+        subtree: child.0,
+        bytes: limit.map(|limit| limit.bytes),
+        directory,
+        parent_dir_path,
+        standing: None,
+    }
 }

@@ -1,15 +1,17 @@
 //! The hold around the replacement of the subtree's tree (R130).
 //!
 //! 1. The request passes its checks. The subtree ends its exclusive leases, and then holds all other changes.
+//!    The map makes the subtrees below do the same (R132).
 //! 2. A task keeps the present state as a snapshot, or checks that nothing has changed.
 //! 3. The request runs again, and commits. The held changes then run, and find the new tree.
 
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, Standing};
 use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::clones::check_replaceable;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{CloneTreeRequest, OperationResult};
+use pando_proto::random::mix;
 use pando_proto::{Error, Reason, SubtreeId};
 
 use crate::snapshots::{BeforeReplacement, FULL, info_of};
@@ -32,17 +34,42 @@ pub(super) enum Verdict {
     /// The job runs again when the replacement has ended.
     Wait,
     Refuse(Error),
-    /// Recall the exclusive leases, do this work in a task, and then run the job again.
-    Begin(BeforeReplacement),
+    /// Recall the exclusive leases, do this work in a task, and then run the job again. The replacement has this number.
+    Begin(BeforeReplacement, u64),
 }
 
-/// The job of the replacement that is under way, with the work before it.
+/// The replacement that is under way.
+#[derive(Debug)]
+struct Running {
+    job: u64,
+    /// The map holds the subtrees below under this number. A hold from an earlier replacement may be about to end.
+    number: u64,
+    before: BeforeReplacement,
+}
+
+/// See the [module](self).
 #[derive(Debug, Default)]
-pub(super) struct Replacements(Option<(u64, BeforeReplacement)>);
+pub(super) struct Replacements {
+    running: Option<Running>,
+    /// A subtree above is being replaced.
+    is_held_from_above: bool,
+}
 
 impl Replacements {
+    /// Returns true if changes wait for a replacement of this subtree, or of one above.
     pub fn is_running(&self) -> bool {
-        self.0.is_some()
+        self.running.is_some() || self.is_held_from_above
+    }
+
+    /// Returns the standing that the map should have for the children that are in no old tree.
+    pub fn standing_of_children(&self) -> Standing {
+        self.running.as_ref().map_or(Standing::Living, |running| Standing::Held(running.number))
+    }
+
+    /// Notes the standing of the subtree in a new map. Returns true if a hold has ended, so that the held jobs may run.
+    pub fn set_standing(&mut self, standing: Standing) -> bool {
+        let is_held = matches!(standing, Standing::Held(_));
+        std::mem::replace(&mut self.is_held_from_above, is_held) && !is_held
     }
 
     /// Returns true if an operation may get another verdict than [`Verdict::Run`].
@@ -67,9 +94,13 @@ impl Replacements {
         if let Err(error) = check_replaceable(map, subtree) {
             return Verdict::Refuse(error);
         }
-        match &self.0 {
-            Some((other, _)) if *other != job => Verdict::Wait,
-            Some((_, before)) => {
+        match &self.running {
+            _ if self.is_held_from_above => Verdict::Wait,
+            Some(running) if running.job != job => Verdict::Wait,
+            Some(running) if !map.holds_children(subtree, running.number) => {
+                Verdict::Refuse(Error::new(Reason::Unavailable, "a subtree below has not held its changes"))
+            }
+            Some(Running { before, .. }) => {
                 if let BeforeReplacement::Keep(name) = before
                     && let Outcome::Done(Done { result: Ok(OperationResult { result: Some(reply) }), .. }) = outcome
                     && let Reply::CloneTree(reply) = reply
@@ -85,14 +116,16 @@ impl Replacements {
                     0 => BeforeReplacement::Keep(format!("before-rollback-{}", map.last_cut() + 1)),
                     number => BeforeReplacement::Compare(number),
                 };
-                self.0 = Some((job, before.clone()));
-                Verdict::Begin(before)
+                // Each actor counts its jobs from the start, but under a later map.
+                let number = (mix(map.epoch.0) ^ job).clamp(1, u64::MAX - 1);
+                self.running = Some(Running { job, number, before: before.clone() });
+                Verdict::Begin(before, number)
             }
         }
     }
 
     /// Notes the end of a job. Returns true if that was the replacement, so that the held jobs may run.
     pub fn end(&mut self, job: u64) -> bool {
-        self.0.take_if(|(running, _)| *running == job).is_some()
+        self.running.take_if(|running| running.job == job).is_some()
     }
 }

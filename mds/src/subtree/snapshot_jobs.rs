@@ -4,10 +4,12 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::clones::{check_replaceable, read_clones};
+use pando_mds_core::usage::{check_promoted_size, limits_promotions};
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
@@ -30,6 +32,9 @@ use super::messages::Event;
 use super::replacements::{ReplacementConditions, Verdict};
 use crate::ownership::Ownership;
 use crate::snapshots::{self, Changer, Cutter, Reader};
+
+/// The time for which one attempt of a promotion waits for the index of the new tree.
+const INDEX_WAIT: Duration = Duration::from_secs(2);
 
 fn check_supported(map: &ClusterMap) -> Result<(), Error> {
     let text = "snapshots need all daemons to be updated: `pando status` names the older ones";
@@ -83,8 +88,24 @@ async fn prepare_clone(
         && map.supports(Feature::Indexes)
         && let Err(error) = deps.indexes.request(&map, origin).await
     {
+        // R133: no quota would count the new tree.
+        if request.replaces.is_some() && limits_promotions(&map, own) {
+            return Err(error);
+        }
         // The clone works without an index, and the next one asks again.
         tracing::debug!(%error, snapshot = number, "a snapshot gets no index");
+    }
+    let is_promotion = request.replaces.is_some_and(|replaces| replaces.unchanged_since != 0);
+    if let Some(origin) = source.origin.as_deref()
+        && source.kind() == FileKind::Directory
+        && is_promotion
+        && limits_promotions(&map, own)
+    {
+        // The client repeats the request, so that a slow index keeps no other read waiting.
+        let _ = tokio::time::timeout(INDEX_WAIT, deps.indexes.wait_for(&deps.maps, &deps.full_pgs, origin)).await;
+        snapshots::check_progress(&deps.maps.current(), &deps.full_pgs)?;
+        let head = deps.indexes.read_head(&map, origin).await?;
+        check_promoted_size(&map, own, &head.ok_or_else(|| retry_now("the new tree has no index yet"))?)?;
     }
     Ok(Prepared::Source(source, number))
 }
@@ -206,12 +227,15 @@ impl Subtree {
             Verdict::Run => return Some(job),
             Verdict::Wait => drop(self.wait_without_routes(WaitFor::Cut, job)),
             Verdict::Refuse(error) => self.fail(job, error),
-            Verdict::Begin(step) => {
+            Verdict::Begin(step, number) => {
                 self.drive_leases(LeaseEvent::RecallAll);
                 let changer = changer_for(&job, &self.view);
                 let cutter = self.cutter();
                 let source = job.prepared.clone().unwrap_or(Prepared::Fenced);
-                self.prepare(job, async move { changer.prepare_replacement(&cutter, step).await.map(|()| source) });
+                self.prepare(job, async move {
+                    cutter.await_hold(changer.subtree, number).await?;
+                    changer.prepare_replacement(&cutter, step).await.map(|()| source)
+                });
             }
         }
         None

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pando_proto::mds::Target;
-use pando_proto::{Error, Ino, Reason};
+use pando_proto::{Errno, Error, Ino, Reason};
 use tokio::sync::mpsc;
 
 use super::ActorDeps;
@@ -29,7 +29,11 @@ impl Splitter {
         make_room(&self.deps.maps.current(), &self.deps.backends).await?;
         let target = Target { base: ino.0, ..Target::default() };
         let split = run_command(&self.control, |reply| SubtreeCommand::Split { target, automatic: true, reply }).await;
-        // The cause of a failure may be gone at the next try.
-        split.map(drop).map_err(|error| Error::new(Reason::Unavailable, error.message).retry_after(SPLIT_RETRY_DELAY))
+        split.map(drop).map_err(|error| match error.errno {
+            // R132: no try succeeds in an old tree.
+            Errno::EXDEV => error,
+            // The cause of another failure may be gone at the next try.
+            _ => Error::new(Reason::Unavailable, error.message).retry_after(SPLIT_RETRY_DELAY),
+        })
     }
 }

@@ -437,6 +437,7 @@ impl Subtree {
             trash_seconds: self.trash_seconds,
             emptied_at: self.emptied_at.0,
             parent_dir_path: self.parent_dir_path.clone().into(),
+            standing: self.standing.into(),
         }
     }
 
@@ -467,6 +468,7 @@ impl Subtree {
             trash_seconds: proto.trash_seconds,
             emptied_at: Epoch(proto.emptied_at),
             parent_dir_path: proto.parent_dir_path.to_vec(),
+            standing: proto.standing.into(),
         })
     }
 }

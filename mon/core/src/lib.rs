@@ -52,6 +52,7 @@ mod session_changes;
 pub mod settings;
 mod snapshot_locks;
 pub mod snapshots;
+mod standing;
 mod store;
 mod teams;
 mod token_expiry;
@@ -78,6 +79,7 @@ pub use map::{
 pub use recovery::{MapRecords, SavedMap};
 pub use schedules::ScheduleFailure;
 pub use scrub::{MAX_LISTED_DAMAGE, add_scrub_report, scrub_rate, scrub_time};
+pub use standing::Standing;
 pub use store::Store;
 pub use teams::MovedDirectory;
 pub use token_expiry::{PeriodStart, TokenExpiry};

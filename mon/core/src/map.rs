@@ -345,6 +345,8 @@ pub struct Subtree {
     /// Entries of this trash have ended if they were removed under a map before this epoch. The value is 0 until the root
     /// directory gets its first trash.
     pub emptied_at: Epoch,
+    /// The relation to a replacement of the parent subtree's tree. The owner of that subtree keeps it up to date (R132).
+    pub standing: crate::Standing,
 }
 
 /// A client, or the process of a rank, from connect to close.

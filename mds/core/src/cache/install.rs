@@ -25,6 +25,12 @@ impl Cache {
         self.wasted_steps = 0;
     }
 
+    /// Voids the fetches that are under way. Their operations fetch again.
+    pub fn abandon_all_fetches(&mut self) {
+        self.fetches.clear();
+        self.wasted_steps = 0;
+    }
+
     pub fn pin(&mut self, waiter: u64, fetch: &Fetch) {
         self.pins.pin(waiter, fetch);
     }
@@ -98,12 +104,15 @@ impl Cache {
         if has_changed {
             return Ok(());
         }
-        for (ino, record) in inodes {
+        for (ino, inode) in inodes {
             // Somebody has asked for the number before the directory had its range.
             if self.nodes.peek(ino).is_some_and(|node| matches!(node.inode, Slot::Absent)) {
                 self.remove_node(ino);
             }
-            self.install_inode(ino, Some(record))?;
+            if !self.knows_inode(ino) {
+                // The index has the inode, so its return costs no bytes from the pool.
+                self.install_slot(ino, Slot::Present(inode), 0);
+            }
         }
         self.install_records(names)
     }
@@ -142,8 +151,12 @@ impl Cache {
         stale
     }
 
+    fn knows_inode(&self, ino: Ino) -> bool {
+        self.nodes.peek(ino).is_some_and(|node| !matches!(node.inode, Slot::Unknown))
+    }
+
     fn install_inode(&mut self, ino: Ino, value: Option<Bytes>) -> Result<(), Error> {
-        if self.nodes.peek(ino).is_some_and(|node| !matches!(node.inode, Slot::Unknown)) {
+        if self.knows_inode(ino) {
             return Ok(());
         }
         let bytes = value.as_ref().map_or(0, Bytes::len);
@@ -151,12 +164,17 @@ impl Cache {
             Some(value) => Slot::Present(Arc::new(inode::decode_inode(ino, &value)?)),
             None => Slot::Absent,
         };
+        self.install_slot(ino, inode, bytes);
+        Ok(())
+    }
+
+    /// Installs an inode whose record has so many bytes.
+    fn install_slot(&mut self, ino: Ino, inode: Slot<Arc<Inode>>, bytes: usize) {
         if let Some(distance) = self.nodes.ghosts.distance(ino) {
             self.balance.inode_returned(distance, self.bodies.size().total(), self.budget);
             self.counters.inodes.count_returned(distance, bytes);
         }
         self.update(ino, |node| node.inode = inode);
-        Ok(())
     }
 
     fn install_body(&mut self, ino: Ino, value: Option<Bytes>) -> Result<(), Error> {

@@ -4,11 +4,13 @@
 //! |---|---|
 //! | this one | the end in the top directory of a clone, and the records that lead to it |
 //! | `list` | the readers that find the clones, and their places |
+//! | `old_trees` | the refusal of new data in a replaced tree |
 //! | `pace` | [`EndPace`]: the ends that are due, and the time of the next pass |
 //! | `removal` | [`Removal`]: the operations that remove one clone |
 //! | `replacement` | a clone in the place of a tree, and the remains of that tree |
 
 mod list;
+mod old_trees;
 mod pace;
 mod removal;
 pub(crate) mod replacement;
@@ -18,6 +20,7 @@ use pando_proto::mds::{Caller, CloneEnd, CloneLifetime, CloneState};
 use pando_proto::{ClientId, Errno, Error, Ino};
 
 pub use self::list::{ClonePlace, read_clones, read_place};
+pub use self::old_trees::OldTrees;
 pub use self::pace::EndPace;
 pub use self::removal::Removal;
 pub use self::replacement::{Clearing, after_clearing, check_replaceable, check_without_remains};

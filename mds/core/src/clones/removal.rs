@@ -191,7 +191,11 @@ impl Removal {
                 dir.after = entries.last().map(|entry| entry.name.clone()).unwrap_or_default();
                 for (entry, result) in entries.into_iter().zip(results) {
                     match result {
-                        Err(error) if error.errno == Errno::ENOTEMPTY => {
+                        // The snapshot of a job may be the cause of EBUSY.
+                        Err(error)
+                            if entry.kind() == FileKind::Directory
+                                && matches!(error.errno, Errno::ENOTEMPTY | Errno::EBUSY) =>
+                        {
                             below.push(Dir::new(map, entry.ino, (dir.ino, dir.subtree), entry.name, dir.within.0));
                         }
                         result => self.note(result),

@@ -103,6 +103,7 @@ pub(crate) fn replace(view: &mut View<'_>, caller: Option<&Caller>, root: &Inode
     top.unfilled_ino = number_below(ino, &dir.version.to_be_bytes()).0;
     if let Some(origin) = &mut top.origin {
         origin.clone = ino.0;
+        origin.is_counted = true;
         put_pin(view, origin.snapshot, ino, 1, dir.version);
     }
 

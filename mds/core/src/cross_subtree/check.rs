@@ -101,6 +101,7 @@ fn check_name(
     if entry.dir_inode.dead || missing || mode == InsertMode::Link && entry.slash {
         return Err(Errno::ENOENT.into());
     }
+    view.check_living(entry.dir)?;
     check_refusal(op, CheckStage::Name)?;
     let kind = FileKind::try_from(insertion.kind).unwrap_or(FileKind::Unspecified);
     let last = if mode == InsertMode::Exchange { entry.found.map(|found| found.kind) } else { Some(kind) };

@@ -69,6 +69,7 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     }
     // R106: a fill recalls no lease. So it comes first, unless it will store just what the session gets now (R127).
     if request.exclusive {
+        view.check_living(dir)?;
         view.check_stored(ino, &inode)?;
         view.check_filled(ino, &inode)?;
     } else {

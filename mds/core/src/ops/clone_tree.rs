@@ -87,8 +87,9 @@ fn replace_root(view: &mut View<'_>, request: &CloneTreeRequest, source: &Inode)
         return Err(Errno::ENOTDIR.into());
     }
     if ino != view.root() {
-        return refusal(Errno::EINVAL, "only a directory with a snapshot can be replaced: make one first");
+        return refusal(Errno::EINVAL, "this directory has no snapshot, so another one has had its path: begin again");
     }
+    view.check_living(ino)?;
     Ok(CloneTreeResponse { attr: Some(attr(ino, &replace(view, request.caller.as_ref(), &root, top)?)), kept: None })
 }
 

@@ -32,6 +32,7 @@ pub(crate) fn create_inode(
 ) -> OpResult<(Ino, Inode)> {
     let dir = &entry.dir_inode;
     check_directory(who, dir)?;
+    view.check_living(entry.dir)?;
     let is_dir = kind == FileKind::Directory;
     let shard = if is_dir { directory_shard(view, entry)? } else { view.ns.placement.avoid_crowded(entry.dir.shard()) };
     let ino = view.allocate_ino(entry.dir, shard)?;

@@ -36,6 +36,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &LinkRequest) -> OpResult<LinkRe
     if entry.slash || entry.dir_inode.dead || inode.nlink == 0 && !may_get_first_name(view, who, ino, &inode) {
         return Err(Errno::ENOENT.into());
     }
+    view.check_living(entry.dir)?;
     who.check(&entry.dir_inode, WRITE | EXECUTE)?;
     if is_dir(&inode) {
         return Err(Errno::EPERM.into());

@@ -153,6 +153,7 @@ fn open_existing(
     }
     if write != 0 {
         check_not_running(view, ino)?;
+        view.check_living_file(&inode)?;
     }
     // R115: a mount empties a file only after its open. Until then, each read and write of the handle fails.
     if write == 0 {

@@ -27,6 +27,9 @@ pub(crate) fn run(view: &mut View<'_>, request: &RenameRequest) -> OpResult<Rena
         Pair::Here(from, to) => (from, to),
         Pair::SecondRemote(from, crossing) => {
             check_length(&from, None)?;
+            if mode == RenameMode::Exchange {
+                view.check_living(from.dir)?;
+            }
             return plan::rename(view, request, mode, &from, &crossing);
         }
     };
@@ -41,6 +44,10 @@ pub(crate) fn run(view: &mut View<'_>, request: &RenameRequest) -> OpResult<Rena
     }
     if to.dir_inode.dead {
         return Err(Errno::ENOENT.into());
+    }
+    view.check_living(to.dir)?;
+    if mode == RenameMode::Exchange {
+        view.check_living(from.dir)?;
     }
     let slash = |entry: &Entry, dentry: Dentry| entry.slash && dentry.kind != FileKind::Directory;
     let target = if mode == RenameMode::Exchange { to.found.ok_or(Errno::ENOENT)? } else { source };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::{
     ChangeSnapshotRequest, ChangeSnapshotResponse, ListSnapshotsRequest, ListSnapshotsResponse, Target,
 };
@@ -29,7 +30,11 @@ pub(crate) fn list(view: &mut View<'_>, request: &ListSnapshotsRequest) -> OpRes
 
 pub(crate) fn change(view: &mut View<'_>, request: &ChangeSnapshotRequest) -> OpResult<ChangeSnapshotResponse> {
     let who = Credentials::new(request.caller.as_ref());
-    let (ino, inode) = find_directory(view, who, request.target.as_ref())?;
+    let (ino, inode) = match request.change {
+        // R129: a later clearing would count as a change of the new tree.
+        Some(Change::Create(_) | Change::Present(_)) => find(view, who, request.target.as_ref(), true)?,
+        _ => find_directory(view, who, request.target.as_ref())?,
+    };
     if !is_dir(&inode) {
         let text = "only a directory has snapshots: name the directory that contains the file";
         return Err(Error::explained(Errno::ENOTDIR, text.to_owned()).into());

@@ -80,6 +80,7 @@ fn overwrite(
     }
     who.check(inode, WRITE)?;
     check_not_running(view, ino)?;
+    view.check_living_file(inode)?;
     if in_objects(inode) {
         return Err(too_large());
     }

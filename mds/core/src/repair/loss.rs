@@ -11,7 +11,7 @@ use crate::inode::in_objects;
 use crate::records::Key;
 
 /// So many zeros in a row may be a part of a hole.
-pub const MIN_HOLE_BYTES: usize = 8;
+const MIN_HOLE_BYTES: usize = 8;
 /// Local file systems report holes in this unit.
 const PAGE_BYTES: usize = 4096;
 

@@ -16,9 +16,14 @@ pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
     let own = Origin { snapshot, ino: ino.0, ..Origin::default() };
     let origin = match &inode.origin {
         // A directory that is half filled counts as unfilled.
-        Some(origin) => {
-            Some(Origin { after: Bytes::new(), entries: 0, directories: 0, range: None, ..(**origin).clone() })
-        }
+        Some(origin) => Some(Origin {
+            after: Bytes::new(),
+            entries: 0,
+            directories: 0,
+            range: None,
+            is_counted: false,
+            ..(**origin).clone()
+        }),
         None if is_dir(&inode) => (inode.entries > 0).then_some(own),
         None if !is_file(&inode) || inode.size == 0 => None,
         None if in_objects(&inode) => {

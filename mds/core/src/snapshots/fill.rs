@@ -180,6 +180,7 @@ pub(super) fn entry_in(dir: Ino, lasting_ino_of_dir: Ino, origin: &Origin, mut i
     inode.unfilled_ino = number_below(lasting_ino_of_dir, &inode.name).0;
     if let Some(shared) = &mut inode.origin {
         shared.clone = origin.clone;
+        shared.is_counted = origin.is_counted;
     }
     inode
 }

@@ -13,7 +13,7 @@ use pando_proto::{Ino, SubtreeId};
 use super::Batch;
 use super::pins::Clones;
 use super::versions::readers_of;
-use crate::inode::{counted_size, encode, is_file};
+use crate::inode::{encode, held_size, is_file};
 use crate::records::Key;
 
 /// The clones that get a name: of one snapshot, and in one pass.
@@ -39,7 +39,7 @@ pub struct UnnamedKeeper {
 /// Adds a version to the snapshots that read it, and once to each subtree above them.
 pub(super) fn count(holdings: &mut HoldingsRecord, map: &ClusterMap, until: u32, version: &VersionRecord) {
     let Some(inode) = version.inode.as_ref().filter(|inode| is_file(inode)) else { return };
-    let bytes = counted_size(inode).saturating_sub(inode.hole_bytes);
+    let bytes = held_size(inode).saturating_sub(inode.hole_bytes);
     let mut homes = BTreeSet::new();
     for snapshot in readers_of(map, until, version) {
         let holding = holdings.by_snapshot.entry(snapshot.number).or_default();

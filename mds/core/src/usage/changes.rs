@@ -11,7 +11,7 @@ use crate::api::BatchId;
 use crate::cache::Cache;
 use crate::cache::names::State;
 use crate::cache_delta::CacheDelta;
-use crate::inode::{Dentry, Inode, counted_size, is_dir, shared_size, unfilled};
+use crate::inode::{Dentry, Inode, counted_size, has_counted_origin, is_dir, shared_size, unfilled};
 
 /// The change of one directory.
 #[derive(Clone, Copy, Debug, Default)]
@@ -20,6 +20,8 @@ pub(super) struct Difference {
     pub own: Totals,
     /// The directory was created, so it has no files but those in differences.
     pub is_new: bool,
+    /// The part of `own` that the totals have already, in the origin of the directory (R133). No record stores it.
+    pub from_origin: Totals,
 }
 
 /// Changes that can be applied in any order. Each difference has to be applied exactly once.
@@ -35,13 +37,18 @@ impl Changes {
         self.dirs.len() + self.names.len()
     }
 
+    /// Returns the amount by which the changes will raise the totals.
     pub fn sum(&self) -> Totals {
-        self.dirs.values().fold(Totals::default(), |sum, difference| sum + difference.own)
+        self.dirs.values().fold(Totals::default(), |sum, difference| sum + difference.own - difference.from_origin)
     }
 
     fn add(&mut self, dir: Ino, difference: Difference) {
         let known = self.dirs.entry(dir).or_default();
-        *known = Difference { own: known.own + difference.own, is_new: known.is_new || difference.is_new };
+        *known = Difference {
+            own: known.own + difference.own,
+            is_new: known.is_new || difference.is_new,
+            from_origin: known.from_origin + difference.from_origin,
+        };
     }
 
     pub fn extend(&mut self, other: &Self) {
@@ -52,7 +59,7 @@ impl Changes {
     }
 
     pub fn to_record(&self, since: u64) -> UsageChangesRecord {
-        let directory = |(dir, Difference { own, is_new }): (&Ino, &Difference)| DirectoryChange {
+        let directory = |(dir, Difference { own, is_new, .. }): (&Ino, &Difference)| DirectoryChange {
             dir: dir.0,
             bytes: own.bytes,
             files: own.files,
@@ -67,7 +74,14 @@ impl Changes {
 impl From<UsageChangesRecord> for Changes {
     fn from(record: UsageChangesRecord) -> Self {
         let difference = |DirectoryChange { dir, bytes, files, is_new, shared_bytes }| {
-            (Ino(dir), Difference { own: Totals { bytes, files, shared_bytes, ..Totals::default() }, is_new })
+            (
+                Ino(dir),
+                Difference {
+                    own: Totals { bytes, files, shared_bytes, ..Totals::default() },
+                    is_new,
+                    ..Difference::default()
+                },
+            )
         };
         Self {
             dirs: record.directories.into_iter().map(difference).collect(),
@@ -103,6 +117,9 @@ impl Ledger {
             return;
         }
         let none = Totals::default();
+        // Only a fill adds names to a directory that has an origin. It may take whole directories below along.
+        let is_counted_fill =
+            change.names.iter().any(|(dir, ..)| cache.peek_inode(*dir).is_some_and(has_counted_origin));
         for removal in &change.departed {
             self.add_file(
                 batch,
@@ -118,7 +135,7 @@ impl Ledger {
             if staged.is_new_dir || changes_origin || before.is_some_and(is_dir) && after.is_none_or(|inode| inode.dead)
             {
                 self.note(batch, |changes| {
-                    changes.add(staged.ino, Difference { own: none, is_new: staged.is_new_dir })
+                    changes.add(staged.ino, Difference { is_new: staged.is_new_dir, ..Difference::default() })
                 });
             }
             let [before, after] =
@@ -131,6 +148,11 @@ impl Ledger {
             }
             if let Some((place, totals)) = after {
                 self.add_file(batch, place, totals);
+                if is_counted_fill {
+                    self.unapplied = self.unapplied - totals;
+                    let difference = Difference { from_origin: totals, ..Difference::default() };
+                    self.note(batch, |changes| changes.add(place.0, difference));
+                }
             }
         }
         for (dir, name, dentry) in &change.names {
@@ -152,7 +174,7 @@ impl Ledger {
     fn add_file(&mut self, batch: BatchId, (dir, name): (Ino, &Bytes), own: Totals) {
         self.walk.add_file(dir, name, own);
         self.unapplied = self.unapplied + own;
-        self.note(batch, |changes| changes.add(dir, Difference { own, is_new: false }));
+        self.note(batch, |changes| changes.add(dir, Difference { own, ..Difference::default() }));
     }
 
     /// Changes the changes of a batch that was not sent yet.

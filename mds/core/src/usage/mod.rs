@@ -31,7 +31,7 @@ use pando_proto::{Epoch, Ino};
 use rustc_hash::FxHashMap;
 
 use self::changes::Changes;
-pub use self::quotas::file_of_refused_report;
+pub use self::quotas::{check_promoted_size, file_of_refused_report, limits_promotions};
 pub use self::read::{UsageRead, read_borders};
 pub(crate) use self::room::unnamed_size;
 pub use self::room::{Growth, Room};

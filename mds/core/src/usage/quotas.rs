@@ -2,16 +2,16 @@
 
 use pando_cluster_map::{ClusterMap, Feature};
 use pando_proto::ids::ROOT_SUBTREE;
-use pando_proto::mds::ReachedLimits;
 use pando_proto::mds::operation::Op;
+use pando_proto::mds::{IndexHead, ReachedLimits};
 use pando_proto::usage::Limit;
-use pando_proto::{ClientId, Error, Ino, SubtreeId};
+use pando_proto::{ClientId, Errno, Error, Ino, SubtreeId, shown};
 
 use super::Room;
 use crate::Namespace;
 use crate::api::{Done, Outcome};
 use crate::cross_subtree::{CrossSubtreeOp, InsertMode};
-use crate::inode::unfilled;
+use crate::inode::{has_counted_origin, unfilled};
 use crate::snapshots::MAX_SLICE_INODES;
 
 impl Namespace {
@@ -74,9 +74,10 @@ impl Namespace {
 
     /// Refuses to give a cloned directory its entries far beyond a limit for files.
     pub fn check_quotas_for_fill(&self, map: &ClusterMap, dir: Ino) -> Result<(), Error> {
+        // R133: the usage has the entries of a counted origin already.
+        let uncounted = self.cache.peek_inode(dir).filter(|inode| !has_counted_origin(inode));
         // The first slices of a directory that cannot fit would only use up the quota.
-        let entries =
-            self.cache.peek_inode(dir).and_then(|inode| Some(inode.entries.saturating_sub(unfilled(inode)?.entries)));
+        let entries = uncounted.and_then(|inode| Some(inode.entries.saturating_sub(unfilled(inode)?.entries)));
         let needed = entries.filter(|entries| *entries > MAX_SLICE_INODES as u64).unwrap_or(1);
         let Some((id, _)) = self.quota_rooms(map).find(|(_, room)| !room.allows_fill(needed)) else { return Ok(()) };
         let error = map.quota_error(id, Limit::Files);
@@ -114,4 +115,29 @@ impl Namespace {
 pub fn file_of_refused_report(op: &Op, outcome: &Outcome) -> Option<Ino> {
     let (Op::ReportSize(_) | Op::Close(_), Outcome::Done(done)) = (op, outcome) else { return None };
     done.change.as_ref()?.inodes().next().map(|(ino, _)| ino)
+}
+
+/// Returns true if a promotion of this subtree has to pass [`check_promoted_size`].
+pub fn limits_promotions(map: &ClusterMap, subtree: SubtreeId) -> bool {
+    map.quotas_over(subtree).any(|(_, above)| above.quota.bytes > 0 || above.quota.files > 0)
+}
+
+/// Refuses to promote a tree that alone exceeds a quota. Its job may have worked outside of that quota (R133).
+///
+/// # Errors
+/// EDQUOT, with the cure.
+pub fn check_promoted_size(map: &ClusterMap, subtree: SubtreeId, tree: &IndexHead) -> Result<(), Error> {
+    for (id, above) in map.quotas_over(subtree) {
+        for (unit, count, limit) in
+            [("bytes", tree.bytes, above.quota.bytes), ("files", tree.descendants, above.quota.files)]
+        {
+            if limit > 0 && count > limit {
+                let path = shown(&map.path_of(id));
+                let cure = format!("make it smaller, or ask an administrator for `pando quota set --{unit}`");
+                let text = format!("the quota of {path} has no room for a tree of {count} {unit}: {cure}");
+                return Err(Error::explained(Errno::EDQUOT, text));
+            }
+        }
+    }
+    Ok(())
 }

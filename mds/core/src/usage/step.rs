@@ -119,6 +119,17 @@ pub(super) fn unless_missing<T>(result: OpResult<T>) -> OpResult<Option<T>> {
     }
 }
 
+/// Returns the totals of an origin, less the part that its directory counts already.
+fn without_stored(whole: Totals, stored: Totals) -> Totals {
+    let rest = |whole: i64, stored: i64| whole - stored.min(whole).max(0);
+    Totals {
+        bytes: rest(whole.bytes, stored.bytes),
+        files: rest(whole.files, stored.files),
+        directories: rest(whole.directories, stored.directories),
+        ..whole
+    }
+}
+
 impl Step<'_> {
     fn decide(&mut self, may_walk: bool) -> OpResult<Decided> {
         let ledger = &self.view.ns.ledger;
@@ -179,11 +190,17 @@ impl Step<'_> {
     /// Returns the totals of the entries in an origin, as far as an index has them (R126).
     fn totals_in(&mut self, origin: &Origin) -> OpResult<Totals> {
         let head = self.read::<IndexHead>(IndexedDir::of(origin, self.view.ns.config.last_loss).head())?;
-        let Some(IndexHead { bytes, descendants, .. }) = head else {
+        let Some(IndexHead { bytes, descendants, descendant_directories, .. }) = head else {
             // The index of a later snapshot also covers the unfilled clones in that snapshot.
             let is_awaited = self.view.ns.ledger.awaited_indexes.in_step >= origin.snapshot;
             return Ok(Totals { unindexed: is_awaited.into(), ..Totals::default() });
         };
+        if origin.is_counted {
+            let files = descendants.saturating_sub(descendant_directories);
+            let [bytes, files, directories] =
+                [bytes, files, descendant_directories].map(|sum| i64::try_from(sum).unwrap_or(i64::MAX));
+            return Ok(Totals { bytes, files, directories, ..Totals::default() });
+        }
         Ok(Totals {
             shared_bytes: bytes.cast_signed(),
             unfilled_inodes: descendants.cast_signed(),
@@ -202,7 +219,10 @@ impl Step<'_> {
 
     /// Stages the record of a directory, and passes its totals on to the parent.
     pub fn store(&mut self, dir: Ino, inode: &Inode, record: &UsageRecord) {
-        self.staged.insert(Key::Usage(dir), Some(encode(record)));
+        // R133: the totals of an origin also have the entries that a fill has stored so far.
+        let stored = record.own.unwrap_or_default() + record.below.unwrap_or_default();
+        let in_origin = record.in_origin.map(|whole| without_stored(whole, stored));
+        self.staged.insert(Key::Usage(dir), Some(encode(&UsageRecord { in_origin, ..*record })));
         if dir != self.view.root() {
             self.open.names.insert((Ino(inode.parent), inode.name.clone()));
         }

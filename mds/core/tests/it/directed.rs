@@ -8,6 +8,7 @@ mod clones;
 mod copies;
 mod indexes;
 mod lending;
+mod replacements;
 mod snapshots;
 mod spills;
 mod trash;
@@ -95,6 +96,7 @@ impl Shell {
     fn command(&mut self, command: Command) {
         Arc::make_mut(&mut self.map).apply(&command).unwrap();
         self.ns.set_coverage(Coverage::of(&self.map, ROOT_SUBTREE));
+        self.ns.set_old_trees(&self.map);
         self.context.map_epoch = self.map.epoch.0;
     }
 
@@ -136,7 +138,10 @@ impl Shell {
     fn fetch(&mut self, fetches: &[Fetch]) {
         for fetch in fetches {
             if let Fetch::Fill(dir) = fetch {
-                self.fill(*dir, MAX_SLICE_INODES);
+                match self.ns.clearing_of(*dir) {
+                    Some(clearing) => self.clear(clearing),
+                    None => drop(self.fill(*dir, MAX_SLICE_INODES)),
+                }
             } else {
                 let token = self.ns.begin_fetch(fetch);
                 let fetched = self.read_fetched(fetch);

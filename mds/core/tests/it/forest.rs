@@ -11,6 +11,7 @@ mod clones;
 mod data;
 mod indexes;
 mod map;
+mod old_trees;
 mod paths;
 mod random;
 mod reads;

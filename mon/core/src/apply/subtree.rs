@@ -423,6 +423,10 @@ pub(super) fn set_inherited_limits(map: &mut ClusterMap, command: &SetInheritedL
                 has_changed |= child.parent_dir_path != *path;
                 child.parent_dir_path = path.to_vec();
             }
+            if let Some(standing) = limit.standing.map(Into::into) {
+                has_changed |= child.standing != standing;
+                child.standing = standing;
+            }
         }
     }
     Ok((has_changed, CommandValue::Done))

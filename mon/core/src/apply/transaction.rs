@@ -173,6 +173,10 @@ fn apply_reparenting(map: &mut ClusterMap, command: &DecideTransaction, committe
     }
     for reparent in command.reparents().filter(|_| committed) {
         if let Some(subtree) = map.subtrees.get_mut(&SubtreeId(reparent.child)) {
+            // R132: no rename from another subtree leads into an old tree.
+            if subtree.parent != Some(SubtreeId(reparent.parent)) {
+                subtree.standing = crate::Standing::Living;
+            }
             subtree.parent = Some(SubtreeId(reparent.parent));
             subtree.parent_dir = Some(Ino(reparent.parent_dir));
             subtree.name.clone_from(&reparent.name);

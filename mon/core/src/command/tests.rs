@@ -70,7 +70,13 @@ fn requests_that_are_commands_keep_their_fields() {
     let transactions = vec![TransactionName { coordinator: 2, epoch: 3, number: 4 }];
     let finish = FinishTransactions { subtree: 1, transactions, subtree_epoch: 5 };
     check(finish, &[0x08, 1, 0x12, 6, 0x08, 2, 0x10, 3, 0x18, 4, 0x18, 5]);
-    let limit = InheritedLimit { subtree: 3, bytes: Some(0), directory: 4, parent_dir_path: Some(vec![5].into()) };
+    let limit = InheritedLimit {
+        subtree: 3,
+        bytes: Some(0),
+        directory: 4,
+        parent_dir_path: Some(vec![5].into()),
+        standing: None,
+    };
     let limits = SetInheritedLimits { parent: 1, parent_epoch: 2, limits: vec![limit] };
     check(limits, &[0x08, 1, 0x10, 2, 0x1a, 9, 0x08, 3, 0x10, 0, 0x18, 4, 0x22, 1, 5]);
 }

@@ -19,7 +19,9 @@ pub(super) fn check(
         let in_origin = usages.get(ino).filter(|_| inode.origin.is_some()).and_then(|record| record.in_origin);
         let counted_size = pando_mds_core::counted_size(inode);
         let (first, own) = match inode.kind() {
-            FileKind::Directory => (*ino, Totals { directories: 1, ..in_origin.unwrap_or_default() }),
+            FileKind::Directory => {
+                (*ino, Totals { directories: 1, ..Totals::default() } + in_origin.unwrap_or_default())
+            }
             _ => (Ino(inode.parent), Totals::of_file(counted_size, inode.size.saturating_sub(counted_size))),
         };
         for dir in upwards(first) {

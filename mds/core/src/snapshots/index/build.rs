@@ -277,6 +277,7 @@ impl OpenDir {
             // The directory may be an unfilled clone in the snapshot, whose takers apply to all below it.
             let takers = inode.origin.as_deref().map_or(&[][..], |origin| &origin.takers);
             head.is_unusable |= !admits(&below, takers);
+            head.descendant_directories = head.descendant_directories.saturating_add(below.descendant_directories);
             head.has_unsampled |= below.has_unsampled;
             head.has_outside_links |= below.has_outside_links;
             for sample in below.samples.into_iter().filter_map(|sample| copy_for(takers, sample)) {
@@ -289,6 +290,7 @@ impl OpenDir {
         }
         if is_dir(&inode) {
             head.directories += 1;
+            head.descendant_directories = head.descendant_directories.saturating_add(1);
         } else {
             head.bytes = head.bytes.saturating_add(inode.size);
         }

@@ -3,6 +3,7 @@
 //! The results follow from records that never change. They do not say whether the inodes still exist.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_proto::mds::{DerivedRange, IndexEntry, IndexHead, IndexPage, Origin, RangeRecord};
@@ -212,8 +213,8 @@ pub struct DerivedNames {
     pub(crate) dir: Ino,
     /// The names, as the pool would return them after a fill.
     pub(crate) names: Fetched,
-    /// The records of their inodes.
-    pub(crate) inodes: Vec<(Ino, Bytes)>,
+    /// Their inodes.
+    pub(crate) inodes: Vec<(Ino, Arc<Inode>)>,
 }
 
 /// The read that answers a [`Fetch::Derived`].
@@ -268,7 +269,7 @@ impl NamesRead {
         };
         // A fill that is under way has stored the first inodes.
         let unstored = found.into_iter().filter(|(_, inode)| inode.name > dir.origin.after);
-        let inodes = unstored.map(|(ino, inode)| (ino, encode_derived(inode))).collect();
+        let inodes = unstored.map(|(ino, inode)| (ino, Arc::new(Inode { stamp: DERIVED_STAMP, ..inode }))).collect();
         Ok(Some(DerivedNames { dir: dir.ino, names, inodes }))
     }
 }

@@ -29,8 +29,13 @@ impl Shell {
         self.index("source")
     }
 
-    fn index(&mut self, path: &str) -> usize {
-        let top = IndexedDir { snapshot: self.map.last_cut(), loss_number: 0, dir: self.ino(path) };
+    pub(super) fn index(&mut self, path: &str) -> usize {
+        let dir = self.ino(path);
+        self.index_dir(dir)
+    }
+
+    pub(super) fn index_dir(&mut self, dir: Ino) -> usize {
+        let top = IndexedDir { snapshot: self.map.last_cut(), loss_number: 0, dir };
         let mut walk = Indexer::new(top, Indexer::PAGE_ENTRIES);
         let mut rounds = 0;
         while !walk.is_done() {

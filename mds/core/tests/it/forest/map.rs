@@ -44,6 +44,7 @@ impl Forest {
         for (subtree, served) in &mut self.served {
             served.map = Arc::clone(&self.cluster);
             served.ns.set_coverage(Coverage::of(&self.cluster, *subtree));
+            served.ns.set_old_trees(&self.cluster);
             served.ns.set_last_loss(self.cluster.last_loss());
             served.ns.ledger_mut().set_wanted_indexes(self.cluster.wanted_indexes());
             served.ns.ledger_mut().set_since(self.cluster.subtrees[subtree].counted_since);

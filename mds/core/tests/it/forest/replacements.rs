@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use pando_cluster_map::Command;
 use pando_mds_core::clones::{Removal, check_replaceable, read_place};
 use pando_mds_core::records::Key;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::*;
+use pando_proto::mon::{ChangeSnapshotsRequest, change_snapshots_request::Change};
 use pando_proto::{Errno, Ino, SubtreeId};
 
 use super::random::Step;
@@ -73,7 +75,8 @@ impl Forest {
     /// Replaces the tree by a directory of any snapshot.
     fn replace_once(&mut self, step: Step, subtree: SubtreeId, x: usize) {
         self.now += 1;
-        self.deliver_map();
+        let change = Some(Change::AllowEndingClones(true));
+        self.command(&Command::ChangeSnapshots(ChangeSnapshotsRequest { change }));
         let Some(path) = self.path_of_id(self.map[&subtree].id) else { return };
         if check_replaceable(&self.cluster, subtree).is_err() {
             return;
@@ -118,6 +121,7 @@ impl Forest {
                 self.model.nodes.remove(&id);
             }
         }
+        self.report_standings();
         if (x / 8).is_multiple_of(2) {
             self.remove_snapshot(number);
         }
@@ -213,6 +217,7 @@ impl Forest {
             Reply::Readdir(page) => {
                 let names = &self.model.node(dir).names;
                 ids.extend(page.entries.iter().map(|entry| (entry.ino, names[&text(&entry.name)])));
+                self.check_is_old(subtree, Ino(base));
             }
             Reply::Unshare(reply) if reply.has_discarded => {
                 let stored =
@@ -224,6 +229,7 @@ impl Forest {
             Reply::ChangeClone(reply) if reply.end.is_none() => {
                 self.model.reveal_remains(self.now, dir, &format!("replaced-{base}"));
                 self.remains.remove(&Ino(base));
+                self.report_standings();
             }
             Reply::Rmdir(_) if path.is_empty() => {
                 self.drop_unstored(dir);

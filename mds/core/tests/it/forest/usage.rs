@@ -147,6 +147,7 @@ impl Forest {
             // A content in a snapshot counts for that snapshot, and a lent one counts whole for each file.
             let bytes = match inode.origin.as_deref() {
                 _ if is_dir => 0,
+                Some(origin) if origin.is_counted => inode.size.max(origin.lent_bytes),
                 Some(origin) => origin.lent_bytes,
                 None => inode.size,
             };
@@ -164,7 +165,9 @@ impl Forest {
                 if inode.dead {
                     usage.unnamed_bytes += bytes;
                 } else {
-                    usage.bytes += bytes;
+                    usage.bytes += bytes + in_origin.bytes.cast_unsigned();
+                    usage.files += in_origin.files.cast_unsigned();
+                    usage.directories += in_origin.directories.cast_unsigned();
                     usage.shared_bytes += if is_dir { 0 } else { inode.size.saturating_sub(bytes) };
                     usage.shared_bytes += in_origin.shared_bytes.cast_unsigned();
                     usage.unfilled_inodes += in_origin.unfilled_inodes.cast_unsigned();

@@ -163,7 +163,7 @@ fn only_the_present_owner_of_the_parent_sets_inherited_limits() {
     let child = split_off(&mut map, ROOT, 50);
     let grandchild = split_off(&mut map, child, 60);
     let set = |parent_epoch: u64, subtree: u64, bytes: Option<u64>, directory: u64| {
-        let limits = vec![InheritedLimit { subtree, bytes, directory, parent_dir_path: None }];
+        let limits = vec![InheritedLimit { subtree, bytes, directory, ..InheritedLimit::default() }];
         Command::SetInheritedLimits(SetInheritedLimits { parent: ROOT, parent_epoch, limits })
     };
     let epoch = tree(&map, ROOT).epoch.0;

@@ -53,22 +53,52 @@ fn r130_a_rollback_reaches_mounts_and_subtrees_and_leaves_open_files_alone() {
 }
 
 #[test]
-fn r130_each_file_of_a_busy_writer_is_before_or_after_the_rollback() {
+fn r132_each_file_of_a_busy_writer_is_before_or_after_the_rollback() {
     play(async |world, c| {
+        let dirs = ["", "/plain", "/a", "/a/b"];
+        for dir in dirs {
+            c.create_dir_all(format!("/s{dir}")).await.unwrap();
+        }
         world.snapshot("empty").await;
-        let write = async |writer: u32| {
+        world.cluster.split_to(c, "/s/a", 2).await.unwrap();
+        world.cluster.split_to(c, "/s/a/b", 0).await.unwrap();
+        let write = async |dir: &str| {
             for number in 0..60 {
-                c.write(format!("/s/{writer}-{number}"), "x").await.unwrap();
+                c.write(format!("/s{dir}/f{number}"), "x").await.unwrap();
             }
         };
         let rolling_back = async {
-            while !c.try_exists("/s/0-10").await.unwrap() {}
+            while !c.try_exists("/s/f10").await.unwrap() {}
             c.roll_back("/s", "empty").await.unwrap().path_in("/s")
         };
-        let (_, before) = tokio::join!(join_all((0..4).map(write)), rolling_back);
-        let [before, after] = [names(c, before.to_str().unwrap()).await, names(c, "/s").await];
-        assert!(!before.is_empty() && !after.is_empty());
-        assert_eq!(before.len() + after.len(), 4 * 60);
+        let (_, kept) = tokio::join!(join_all(dirs.map(write)), rolling_back);
+        let count = async |path: String| names(c, &path).await.iter().filter(|name| name.starts_with('f')).count();
+        for dir in dirs {
+            let before = count(format!("{}{dir}", kept.display())).await;
+            let after = count(format!("/s{dir}")).await;
+            assert!(before > 0 && after > 0 && before + after == 60, "{dir}: {before} and {after}");
+        }
+        sleep(30 * SECOND).await;
+    });
+}
+
+#[test]
+fn r132_a_subtree_below_goes_on_after_a_promotion_has_failed() {
+    play(async |world, c| {
+        file(c, "/s/a/f", "first").await.unwrap();
+        let below = world.cluster.split_to(c, "/s/a", 2).await.unwrap();
+        let job = world.cluster.connect().await.unwrap();
+        let since = begin_job(&job, "/out/job").await;
+        c.write("/s/a/f", "second").await.unwrap();
+        let failing = async {
+            while c.mon().unwrap().get_map(Epoch(0)).await.unwrap().standing_of(below) == Default::default() {}
+            world.fail_over().await;
+        };
+        let (promoted, ()) = tokio::join!(job.promote("/out/job", "/s", &since), failing);
+        assert_eq!(errno(promoted), Errno::ECANCELED);
+        c.write("/s/a/f", "third").await.unwrap();
+        job.close().await.unwrap();
+        sleep(10 * SECOND).await;
     });
 }
 

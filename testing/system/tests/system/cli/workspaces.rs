@@ -1,4 +1,4 @@
-//! `pando run`, clones with an end, promotions and rollbacks (R128 to R130).
+//! `pando run`, clones with an end, promotions and rollbacks (R128 to R133).
 
 use crate::cli::mount_scripts::run_script;
 
@@ -118,6 +118,33 @@ fn r130_a_rollback_keeps_the_settings_and_the_state_from_before() {
         pando snapshot rollback /ci/base $kept; [ "$(cat src/file src/new | xargs)" = 'changed new' ]; pando fsck
         pando clone /ci/base/.snapshots/v1 /ci/try; echo more | pando put - /ci/try/more; [ "$(pando diff /ci/try)" = '+ more' ]
         says 'name of a snapshot' pando diff /ci"#);
+}
+
+#[test]
+fn r132_a_program_in_a_replaced_directory_gets_an_error_instead_of_a_loss() {
+    run(r#"start_cluster --mds 2; make_base; pando mount --background /ci/base src; pando snapshot create /ci/base v1
+        pando subtree split /ci/base/deep/er || true
+        for dir in deep deep/er; do (cd src/$dir; n=0; while mkdir d$((++n)); do echo $dir/d$n >>$here/made; done) & writers+=($!); done
+        wait_for grep deep/d9 made; wait_for grep deep/er/d9 made
+        kept=$(pando --json snapshot rollback /ci/base v1 | grep -o 'before-rollback-[0-9]*'); wait "${writers[@]}"
+        (cd src/.snapshots/$kept; xargs ls -d <$here/made >/dev/null); diff -r src tree"#);
+}
+
+#[test]
+fn r133_the_quota_of_a_base_counts_what_was_promoted() {
+    run(r#"start_cluster; make_base; pando quota set /ci/base --bytes 1M
+        exits 125 job --promote -- sh -c 'head -c 2M /dev/zero >large' 2>message
+        grep 'quota of /ci/base has no room' message; grep 'stays at' message
+        job --promote -- sh -c 'rm -r file deep/er; head -c 700000 /dev/zero >deep/large'
+        is_counted() { pando --json quota ls | grep 700000; }; wait_for is_counted
+        head -c 700000 /dev/zero >large; says 'no room' pando put large /ci/base/second"#);
+}
+
+#[test]
+fn r128_the_job_of_a_named_user_leaves_no_clone() {
+    run(r#"start_cluster; make_base; pando chmod 777 /ci; pando snapshot create /ci/base v1
+        pando --uid 7 --gid 7 run /ci/base/.snapshots/v1 --at src -- sh -ec 'mkdir new; touch new/file; sync new'
+        wait_for has_no_clones"#);
 }
 
 #[test]
