@@ -113,6 +113,7 @@ class Clones(Work):
         if "pando" not in self.tools:
             return
         archive = self.make_linux_tree()
+        jobs = self.scaled(JOBS)
 
         def copy(workspace: Path) -> None:
             workspace.mkdir()
@@ -120,11 +121,11 @@ class Clones(Work):
             sync_directory(workspace)
 
         def for_all_jobs(step: Callable[[Path], object]) -> None:
-            with ThreadPoolExecutor(JOBS) as pool:
-                list(pool.map(step, (self.a / f"client-{job}" for job in range(JOBS))))
+            with ThreadPoolExecutor(jobs) as pool:
+                list(pool.map(step, (self.a / f"client-{job}" for job in range(jobs))))
 
         def build() -> None:
-            self.replay(self.a, f"--clients={JOBS}", "--phases=build", "--copies")
+            self.replay(self.a, f"--clients={jobs}", "--phases=build", "--copies")
             sync_directory(self.a)
 
         copy(self.a / "base")
@@ -136,14 +137,14 @@ class Clones(Work):
             "copies": copy,
         }
         for way, make in ways.items():
-            with self.timed(f"{JOBS} jobs with {way}: all steps"):
-                with self.timed(f"{JOBS} jobs with {way}: get the tree of Linux"):
+            with self.timed(f"{jobs} jobs with {way}: all steps"):
+                with self.timed(f"{jobs} jobs with {way}: get the tree of Linux"):
                     for_all_jobs(make)
-                with self.timed(f"{JOBS} jobs with {way}: build"):
+                with self.timed(f"{jobs} jobs with {way}: build"):
                     build()
-                requests = f"{JOBS} jobs with {way}: requests of the removal"
+                requests = f"{jobs} jobs with {way}: requests of the removal"
                 counted = self.counted(requests, "pando_mds_request_duration_seconds_count")
-                with counted, self.timed(f"{JOBS} jobs with {way}: remove"):
+                with counted, self.timed(f"{jobs} jobs with {way}: remove"):
                     for_all_jobs(lambda workspace: self.pando("rm", "-r", workspace))
 
     def builds(self) -> None:
