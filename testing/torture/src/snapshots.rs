@@ -15,7 +15,8 @@ use super::admin::Admin;
 use super::clients::files::{self, KEPT_RANK, ROOT};
 
 const CLONE: &str = "/clone";
-/// The longest time until removed snapshots have left nothing.
+/// The longest time in which the sweep frees nothing. A lent content begins to end only after the snapshots that have
+/// shared it, and each of the two waits for several passes and for the tokens.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The time between the start of a fault and the snapshot that meets it, at most.
@@ -135,13 +136,19 @@ impl Snapshots {
 
     /// Waits until the removed snapshots have left no version.
     pub fn check_sweep(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + SWEEP_TIMEOUT;
+        let mut deadline = Instant::now();
+        let mut fewest = u64::MAX;
         loop {
             let versions = self.admin.json(&["fsck", "--quick", "--allow-holes"])?["versions"].as_u64();
-            if versions == Some(0) {
+            let versions = versions.context("fsck counts no versions")?;
+            if versions == 0 {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "{versions:?} versions are left");
+            if versions < fewest {
+                fewest = versions;
+                deadline = Instant::now() + SWEEP_TIMEOUT;
+            }
+            ensure!(Instant::now() < deadline, "{versions} versions are left");
             std::thread::sleep(POLL_INTERVAL);
         }
     }
