@@ -68,9 +68,10 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: Ra
     deps.backends.records = Rc::new(records.clone());
     let watching_room = Rc::clone(&room).watch(Rc::clone(&deps.backends.mons), deps.map.clone());
     let deps = Rc::new(deps);
+    let indexes = Rc::new(crate::snapshots::Indexes::new(deps.backends.clone(), memory.budget()));
     let sweep = Sweep::new(Rc::clone(&deps), Arc::clone(&registry.clock), Rc::clone(&full_pgs));
     let watching_space = async {
-        tokio::join!(biased; full_pgs::watch(records), watching_room, sweep.run());
+        tokio::join!(biased; full_pgs::watch(records), watching_room, sweep.run(&indexes));
     };
     tokio::pin!(watching_space);
     let pending = Arc::clone(&registry);
@@ -81,7 +82,7 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: Ra
         clock: Arc::clone(&registry.clock),
         lease: Arc::clone(&deps.lease),
         maps: deps.map.clone(),
-        indexes: Rc::new(crate::snapshots::Indexes::new(deps.backends.clone(), memory.budget())),
+        indexes: Rc::clone(&indexes),
         memory,
         topology: TopologyCache::default(),
         sessions: registry.sessions.clone(),

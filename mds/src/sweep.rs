@@ -31,7 +31,7 @@ use crate::background::{drive, root_epoch};
 use crate::deps::RankDeps;
 use crate::full_pgs::FullPgs;
 use crate::purge::purge;
-use crate::snapshots::Cutter;
+use crate::snapshots::{Cutter, Indexes};
 
 /// Files of one page that are purged, or thinned, at the same time, and placement groups of one file that is thinned.
 const PARALLEL_PURGES: usize = 4;
@@ -61,12 +61,12 @@ impl Sweep {
     }
 
     /// Sweeps whenever this process owns the root subtree. Never returns.
-    pub async fn run(self) {
+    pub async fn run(self, indexes: &Indexes) {
         tokio::join!(biased;
             drive(&self.deps, || TrashJob::new(&self)),
             drive(&self.deps, || SnapshotJob::new(&self)),
             drive(&self.deps, || ScheduleJob::new(&self)),
-            drive(&self.deps, || IndexJob::new(&self)),
+            drive(&self.deps, || IndexJob::new(&self, indexes)),
             drive(&self.deps, || CloneJob::new(&self)),
         );
     }

@@ -294,6 +294,8 @@ impl Namespace {
         let node = self.cache.node(dir)?;
         match (&mut node.names, &node.inode) {
             (Some(names), _) => match names.lookup(name) {
+                // R127: no round would bring the end of a derived name.
+                Lookup::Present(dentry, _) if dentry.is_derived() => None,
                 Lookup::Present(dentry, _) => Some(Some(dentry)),
                 Lookup::Absent(_) => Some(None),
                 Lookup::Unknown => None,
@@ -320,7 +322,12 @@ impl Namespace {
             Item::Inode(item) => {
                 let ino = checked(item.ino)?;
                 let decode = |value: Bytes| inode::decode_inode(ino, &value).map(Arc::<Inode>::new);
-                self.cache.copy_inode(ino, known_slot(item.record.map(decode).transpose()?));
+                let inode = item.record.map(decode).transpose()?;
+                // R130: a replaced root takes its names from an index, and no round brings these.
+                if inode.as_deref().and_then(inode::range_of).is_some() {
+                    self.cache.forget_names(ino);
+                }
+                self.cache.copy_inode(ino, known_slot(inode));
             }
             Item::Body(item) => {
                 let ino = checked(item.ino)?;
@@ -339,7 +346,13 @@ impl Namespace {
                 let dentry = item.record.map(|value| inode::decode_dentry(dir, &value)).transpose()?;
                 self.cache.copy_name(dir, &name, known_slot(dentry));
             }
-            Item::UnknownInode(item) => self.cache.copy_inode(checked(item.ino)?, Slot::Unknown),
+            Item::UnknownInode(item) => {
+                let ino = checked(item.ino)?;
+                if ino == self.config.root {
+                    self.cache.forget_names(ino);
+                }
+                self.cache.copy_inode(ino, Slot::Unknown);
+            }
             Item::UnknownBody(item) => self.cache.copy_body(checked(item.ino)?, Slot::Unknown),
             Item::UnknownName(item) => {
                 let (dir, name) = (checked(item.dir)?, checked_name(item.name)?);

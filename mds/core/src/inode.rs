@@ -1,6 +1,6 @@
 //! Inodes in memory: the record itself, with its rules.
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use pando_proto::generation::latest;
 use pando_proto::mds::{
     Attr, BodyRecord, DataHome, DentryRecord, FileKind, InodeRecord, Origin, Placement, SharedObjects,
@@ -173,11 +173,11 @@ pub(crate) fn placement(inode: &Inode) -> Option<Placement> {
 
 /// A record's bytes: format, then message.
 pub(crate) fn encode<M: Message>(message: &M) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(1 + message.encoded_len());
-    bytes.put_u8(FORMAT);
-    // A BytesMut grows; encoding into it cannot fail.
-    let _ = message.encode(&mut bytes);
-    bytes.freeze()
+    let mut bytes = Vec::with_capacity(1 + message.encoded_len());
+    bytes.push(FORMAT);
+    // `encode` would compute the length again.
+    message.encode_raw(&mut bytes);
+    bytes.into()
 }
 
 pub(crate) fn encode_dentry(dentry: Dentry) -> Bytes {
@@ -264,12 +264,13 @@ pub(crate) fn cost(inode: &Inode) -> usize {
     const ALLOCATION: usize = 48; // malloc header, and the shared counter of `Bytes`
     let heap = |bytes: &Bytes| if bytes.is_empty() { 0 } else { bytes.len() + ALLOCATION };
     let xattrs: usize = inode.xattrs.iter().map(|x| size_of_val(x) + heap(&x.name) + heap(&x.value)).sum();
+    let takers = |origin: &Origin| origin.takers.iter().map(|it| size_of_val(it) + 4 * it.encoded_len()).sum::<usize>();
     let retention = inode.retention.as_deref().map_or(0, |retention| size_of_val(retention) + ALLOCATION);
     size_of::<Inode>()
         + 32
         + retention
         + inode.other_retentions.as_deref().map_or(0, |others| size_of_val(&others.list[..]) + 2 * ALLOCATION)
-        + inode.origin.as_deref().map_or(0, |origin| size_of_val(origin) + ALLOCATION + 2 * origin.encoded_len())
+        + inode.origin.as_deref().map_or(0, |it| size_of_val(it) + ALLOCATION + heap(&it.after) + takers(it))
         + inode.clone_state.as_deref().map_or(0, |state| size_of_val(state) + 4 * ALLOCATION + state.encoded_len())
         + inode.replaced.as_deref().map_or(0, |it| 2 * ALLOCATION + it.next.as_deref().map_or(0, cost))
         + heap(&inode.name)

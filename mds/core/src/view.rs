@@ -12,7 +12,7 @@ use pando_proto::mds::{FileKind, NameRemoval, OrphanRecord};
 use pando_proto::{Errno, Error, Ino, Reason, ShardId, SubtreeId};
 use smallvec::SmallVec;
 
-pub(crate) use self::derived::as_leased;
+pub(crate) use self::derived::leased_record;
 use crate::Namespace;
 use crate::api::{BatchId, CacheCounters, Context, Crossings, Fetch, FollowUp, Reads};
 use crate::block_reason::BlockReason;
@@ -63,6 +63,8 @@ pub(crate) struct View<'a> {
     pub lookups: CacheCounters,
     /// The inode that was read last. Further reads of it are not counted.
     last_inode: Ino,
+    /// The parent of the derived inode that was checked last. The check of a neighbour ends there (R127).
+    checked_parent: Ino,
     /// The operation applies the transaction that holds the locks.
     pub ignore_locks: bool,
     /// The operation uses the entries that the root has had before its replacement (R130).
@@ -97,6 +99,7 @@ impl<'a> View<'a> {
             reads: Reads::new(),
             lookups: CacheCounters::default(),
             last_inode: Ino(0),
+            checked_parent: Ino(0),
             ignore_locks: false,
             sees_old_entries: false,
             unseen: Unseen::Nothing,

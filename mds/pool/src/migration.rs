@@ -212,11 +212,12 @@ impl Migration {
                 ));
             }
             let is_late = |report: &&StoreReport| report.version < version || must_be_usable && !report.is_usable;
-            let Some(StoreReport { daemon, problem, .. }) = reports.iter().find(is_late) else {
+            let Some(StoreReport { daemon, problem, is_usable, .. }) = reports.iter().find(is_late) else {
                 // The mon reads its map before the reports, so only the next answer has a map that is new enough.
                 return Ok(Epoch(self.mons.admin().status().await?.map_epoch));
             };
-            if must_be_usable && !problem.is_empty() && began.elapsed() > PROBLEM_DELAY {
+            // The problem of a usable store is only a warning. Its daemon is just late.
+            if must_be_usable && !is_usable && !problem.is_empty() && began.elapsed() > PROBLEM_DELAY {
                 return Err(Error::new(Reason::Storage, format!("{daemon}: {problem}")));
             }
             if began.elapsed() > STEP_TIMEOUT {

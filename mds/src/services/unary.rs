@@ -1,9 +1,11 @@
 //! Operations as unary methods, for grpcurl and simple tools. They have no session: they open no handles, and their
 //! results are not remembered.
 
+use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use actix::dev::SendError;
+use lru::LruCache;
 use pando_proto::access::Principal;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::namespace_service_server::{NamespaceService, NamespaceServiceServer};
@@ -12,6 +14,7 @@ use pando_proto::mds::operation_result::Result as Outcome;
 use pando_proto::mds::{self, Operation, OperationResult, Target};
 use pando_proto::{Error, MAX_INLINE_BYTES, MAX_MESSAGE_BYTES, Reason, SubtreeId};
 use pando_rpc::AnswerMemory;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
@@ -26,28 +29,41 @@ const MAX_BATCH: usize = 4096;
 const MAX_PLAIN_ANSWER_BYTES: usize = 32 << 10;
 /// Largest page of a listing, with its bodies.
 const MAX_PAGE_BYTES: usize = 2 << 20;
+const MAX_OWNERS: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
+
+/// The subtrees in which the base inodes of recent calls were found. Any other subtree finds the owner too, but reads all
+/// directories above the inode for that, at each call (R15).
+type Owners = Mutex<LruCache<u64, SubtreeId>>;
 
 /// Service for unary calls.
-pub(crate) struct Namespace(Arc<SubtreeRegistry>);
+pub(crate) struct Namespace {
+    registry: Arc<SubtreeRegistry>,
+    owners: Owners,
+}
 
 /// The calls of one request.
 pub(super) struct Calls<'a> {
     registry: &'a SubtreeRegistry,
+    owners: Option<&'a Owners>,
     /// The identity of the caller, as in a session.
     identity: Option<Arc<str>>,
     memory: AnswerMemory,
 }
 
 pub(crate) fn service(registry: &Arc<SubtreeRegistry>) -> NamespaceServiceServer<Namespace> {
-    NamespaceServiceServer::new(Namespace(Arc::clone(registry)))
-        .max_decoding_message_size(MAX_MESSAGE_BYTES)
-        .max_encoding_message_size(MAX_MESSAGE_BYTES)
+    NamespaceServiceServer::new(Namespace {
+        registry: Arc::clone(registry),
+        owners: Mutex::new(LruCache::new(MAX_OWNERS)),
+    })
+    .max_decoding_message_size(MAX_MESSAGE_BYTES)
+    .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
 
 impl Namespace {
     fn calls_of<T>(&self, request: &Request<T>) -> Calls<'_> {
         Calls {
-            registry: &self.0,
+            registry: &self.registry,
+            owners: Some(&self.owners),
             identity: Principal::of(request).map(|caller| caller.session_identity().into()),
             memory: AnswerMemory::of(request),
         }
@@ -57,13 +73,19 @@ impl Namespace {
 impl<'a> Calls<'a> {
     /// Returns the calls that the rank makes for itself.
     pub(super) fn of_rank(registry: &'a SubtreeRegistry) -> Self {
-        Self { registry, identity: None, memory: AnswerMemory::default() }
+        Self { registry, owners: None, identity: None, memory: AnswerMemory::default() }
     }
 
     /// Sends an operation to the actor of its subtree. The receiver gets the result.
     async fn begin(&self, operation: Operation) -> Result<oneshot::Receiver<OperationResult>, Error> {
-        let subtree = first_target(&operation).map_or(ROOT_SUBTREE, |target| subtree_of(self.registry, target));
+        let subtree = first_target(&operation).map_or(ROOT_SUBTREE, |target| self.start_of(target));
         self.begin_in(subtree, operation).await
+    }
+
+    fn start_of(&self, target: &Target) -> SubtreeId {
+        let known = self.owners.and_then(|owners| owners.lock().get(&target.base).copied());
+        let known = known.filter(|subtree| self.registry.served(*subtree).is_some());
+        known.unwrap_or_else(|| subtree_of(self.registry, target))
     }
 
     /// Sends an operation to the actor of this subtree.
@@ -104,6 +126,9 @@ impl<'a> Calls<'a> {
             };
             let subtree = SubtreeId(crossing.subtree);
             for crossing in &redirect.crossings {
+                if let Some(owners) = self.owners.filter(|_| crossing.base != 0) {
+                    owners.lock().put(crossing.base, SubtreeId(crossing.subtree));
+                }
                 if let Some(target) = target_mut(&mut operation, crossing.target) {
                     *target = Target { base: crossing.base, path: crossing.path.clone() };
                 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::api::Fetched;
-use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_mds_core::snapshots::{
-    Filling, IndexCache, IndexedDir, MAX_SLICE_INODES, NamesRead, SharedBody, SliceRead, derive_inodes, is_indexed,
-    origin_of_top,
+    Filling, IndexCache, IndexedDir, MAX_SLICE_INODES, NamesRead, SharedBody, SliceRead, derive_inodes, origin_of_top,
+    read_head,
 };
+use pando_mds_core::sweep::Batch;
 use pando_mon_client::MapWatch;
 use pando_proto::mds::{IndexHead, Origin};
 use pando_proto::mon::change_snapshots_request::Change;
@@ -55,6 +55,15 @@ impl Indexes {
     pub fn new(backends: Backends, budget_bytes: u64) -> Self {
         let cache = IndexCache::new((budget_bytes / CACHE_SHARE).min(MAX_CACHE_BYTES) as usize);
         Self { backends, cache: RefCell::new(cache) }
+    }
+
+    /// Caches heads and pages that the pool has just stored. A clone is about to read them.
+    pub fn keep_written(&self, batch: &Batch) {
+        for record in &batch.puts {
+            if let Some(key) = Key::decode(batch.shard, &record.key) {
+                self.cache.borrow_mut().add(key, &record.value);
+            }
+        }
     }
 
     /// Reads the next slice of a directory with this origin.
@@ -123,8 +132,7 @@ impl Indexes {
         if map.wanted_indexes().contains(&wanted) {
             return Ok(false);
         }
-        let source = IndexedDir::of(origin, map.last_loss());
-        if read_pool(&*self.backends.records, |it| is_indexed(it, &mut self.cache.borrow_mut(), source)).await? {
+        if self.read_head(map, origin).await?.is_some() {
             return Ok(true);
         }
         self.backends.mons.change_snapshots(Change::Index(wanted)).await.map(|()| false)
@@ -144,9 +152,8 @@ impl Indexes {
 
     /// Reads the totals of an origin, if it has an index.
     pub async fn read_head(&self, map: &ClusterMap, origin: &Origin) -> Result<Option<IndexHead>, Error> {
-        let key = IndexedDir::of(origin, map.last_loss()).head();
-        let found = self.backends.records.get(key.shard(), vec![key.encode()]).await?;
-        found.iter().flatten().next().map(decode_record).transpose()
+        let source = IndexedDir::of(origin, map.last_loss());
+        read_pool(&*self.backends.records, |excerpt| read_head(excerpt, &mut self.cache.borrow_mut(), source)).await
     }
 
     /// Does as [`Self::request`] for a whole snapshot.

@@ -24,7 +24,7 @@ use crate::results::not_served;
 const PARALLEL_CLONES: usize = 8;
 /// A larger clone goes on in the next pass, so that it holds no other one up.
 const TURN: Duration = Duration::from_secs(10);
-/// The time for which a removal begins again at once, and the longest pause before that.
+/// The time from its first error on for which a removal begins again at once, and the longest pause before that.
 const RETRY_TIME: Duration = Duration::from_secs(3);
 const MAX_RETRY_PAUSE_MILLIS: u64 = 200;
 
@@ -43,11 +43,12 @@ impl<'a> CloneJob<'a> {
     /// Works on a clone, and begins again after a passing error. The removal of a subtree's root always meets one.
     async fn work_with_retries(&self, top: Ino, ended_holder: u64, status: &JobStatus) -> Result<(), Error> {
         let clock = &self.sweep.clock;
-        let deadline = clock.boottime() + RETRY_TIME;
+        let mut deadline = None;
         loop {
-            match self.work_on(top, ended_holder, status).await {
-                Err(error) if error.is_retryable() && clock.boottime() < deadline => {}
-                outcome => return outcome,
+            let outcome = self.work_on(top, ended_holder, status).await;
+            let now = clock.boottime();
+            if !outcome.as_ref().is_err_and(Error::is_retryable) || now >= *deadline.get_or_insert(now + RETRY_TIME) {
+                return outcome;
             }
             // Merges into one parent refuse each other, so they must not stay in step.
             let pause = mix(top.0 ^ clock.wall_nanos().cast_unsigned()) % MAX_RETRY_PAUSE_MILLIS;

@@ -14,7 +14,7 @@ use pando_proto::{Error, Ino};
 use super::Sweep;
 use crate::background::{ClusterJob, Job, JobStatus, root_epoch, within_page_time};
 use crate::excerpts::read_pool;
-use crate::snapshots::check_progress;
+use crate::snapshots::{Indexes, check_progress};
 
 /// Indexes that take turns, so that a small one need not wait for a large one.
 const MAX_WALKS: usize = 8;
@@ -23,14 +23,15 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct IndexJob<'a> {
     sweep: &'a Sweep,
+    indexes: &'a Indexes,
     walks: Vec<Indexer>,
     /// The indexes whose last round has failed, each with the time of its next attempt.
     paused: BTreeMap<IndexedDir, Duration>,
 }
 
 impl<'a> IndexJob<'a> {
-    pub fn new(sweep: &'a Sweep) -> Self {
-        Self { sweep, walks: Vec::new(), paused: BTreeMap::new() }
+    pub fn new(sweep: &'a Sweep, indexes: &'a Indexes) -> Self {
+        Self { sweep, indexes, walks: Vec::new(), paused: BTreeMap::new() }
     }
 
     /// Makes one round of a walk. After the last one, tells the mons.
@@ -39,7 +40,8 @@ impl<'a> IndexJob<'a> {
         let batches = read_pool(&*deps.backends.records, |excerpt| walk.run_round(excerpt, map)).await?;
         for batch in batches {
             check_progress(map, full_pgs)?;
-            self.sweep.commit_with(batch, false).await?;
+            self.sweep.commit_with(batch.clone(), false).await?;
+            self.indexes.keep_written(&batch);
         }
         if walk.is_done() {
             let IndexedDir { snapshot, dir, .. } = walk.top();

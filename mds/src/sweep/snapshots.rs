@@ -34,7 +34,7 @@ impl<'a> SnapshotJob<'a> {
     async fn run_stage(&self, pass: &mut SnapshotPass, stage: Stage, status: &JobStatus) -> Result<(), Error> {
         let Sweep { deps, full_pgs, .. } = self.sweep;
         let result = match stage {
-            Stage::Settle => within_page_time(self.settle(pass.map())).await,
+            Stage::Settle => within_page_time(self.settle()).await,
             Stage::Sweep(start, end) => {
                 let pass = RefCell::new(pass);
                 let sweep_page = async |shard, page| self.sweep_page(&pass, shard, page).await;
@@ -56,12 +56,14 @@ impl<'a> SnapshotJob<'a> {
         status.note(result)
     }
 
-    /// Waits until the pool has all pins from before this map, and no earlier sweep can delete one any more.
-    async fn settle(&self, map: &ClusterMap) -> Result<(), Error> {
+    /// Waits until the pool has all pins from before this call, and no earlier sweep can delete one any more.
+    async fn settle(&self) -> Result<(), Error> {
+        // Under the map of a long pass, each split or merge since its start would make the call fail.
+        let map = self.sweep.deps.map.current();
         for shard in map.used_shards() {
             self.sweep.fence(shard).await?;
         }
-        self.sweep.cutter().settle(map).await
+        self.sweep.cutter().settle(&map).await
     }
 
     async fn sweep_page(&self, pass: &RefCell<&mut SnapshotPass>, shard: ShardId, page: Page) -> Result<(), Error> {

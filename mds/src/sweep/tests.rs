@@ -221,7 +221,8 @@ async fn r108_a_pass_frees_unread_versions_through_short_pages_and_then_rests() 
 async fn r117_a_schedule_makes_a_snapshot_in_each_period_and_removes_the_expired_ones() {
     let (world, sweep, _) = start();
     world.edit(set_schedule);
-    tokio::time::timeout(Duration::from_secs(250), sweep.run()).await.unwrap_err();
+    let indexes = Indexes::new(sweep.deps.backends.clone(), 0);
+    tokio::time::timeout(Duration::from_secs(250), sweep.run(&indexes)).await.unwrap_err();
     let map = world.maps.current();
     let open = Vec::from_iter(map.snapshots_of(TEAM).map(|it| (&*it.name, (it.expires - START) / SECOND)));
     assert_eq!(open, [("auto-20010909T014820Z", 300), ("auto-20010909T015000Z", 400)]);

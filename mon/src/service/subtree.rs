@@ -147,18 +147,7 @@ impl AwaitedMove {
 /// Returns how long a call may wait: 90 % of the caller's gRPC deadline, so that the caller gets an answer, but not
 /// more than [`MOVE_TIMEOUT`].
 pub(super) fn wait_limit(metadata: &MetadataMap) -> Duration {
-    let text = metadata.get("grpc-timeout").and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let (digits, unit) = text.split_at_checked(text.len().saturating_sub(1)).unwrap_or_default();
-    let number = digits.parse::<u64>().ok().filter(|_| digits.len() <= 8);
-    let given = number.and_then(|number| match unit {
-        "H" => Some(Duration::from_secs(number * 3600)),
-        "M" => Some(Duration::from_secs(number * 60)),
-        "S" => Some(Duration::from_secs(number)),
-        "m" => Some(Duration::from_millis(number)),
-        "u" => Some(Duration::from_micros(number)),
-        "n" => Some(Duration::from_nanos(number)),
-        _ => None,
-    });
+    let given = pando_rpc::server::timeout_of(metadata.as_ref());
     given.map_or(MOVE_TIMEOUT, |given| given.min(MOVE_TIMEOUT) * 9 / 10)
 }
 

@@ -27,6 +27,8 @@ use crate::verbs::mount;
 const LOOK_INTERVAL: Duration = Duration::from_secs(15);
 /// The time after which a call that waits is worth a warning. It goes to the output of the job.
 const SLOW_TIME: Duration = Duration::from_secs(30);
+/// git looks at each inode of its tree. In a smaller cache, those of 100,000 files would leave the build no room.
+const CACHE_OPTION: &str = "cache_bytes=512M";
 /// The time for which a result stays that could not be promoted, unless `--keep-on-failure` names one.
 const UNPROMOTED_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -39,9 +41,11 @@ enum Ending {
 }
 
 pub fn run(session: &Session, args: &RunArgs, at: &Path) -> Result<(), Failure> {
-    let mut options = MountArgs::parse_options(args.options.clone()).map_err(Failure::Usage)?;
+    let mut options =
+        MountArgs::parse_options([&[CACHE_OPTION.to_owned()], &args.options[..]].concat()).map_err(Failure::Usage)?;
     options.credential = options.credential.or_else(|| session.credential.clone());
     options.slow_time = Some(SLOW_TIME);
+    options.is_private = true;
     // Only the job sees the mount, and it may change its user.
     options.allow_other = true;
     let _ = rustix::process::setsid();
@@ -66,8 +70,8 @@ struct Job<'a> {
 
 async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(), Failure> {
     let path = workspace::path_of_clone(job.args, client.id().0)?;
-    let Workspace { top, since } = workspace::make(session, client, job.args, job.users, &path).await?;
-    if job.users == Users::OnlyOwn {
+    let Workspace { top, has_one_owner, since } = workspace::make(session, client, job.args, job.users, &path).await?;
+    if has_one_owner {
         for (ids, local, owner) in [
             (&mut job.options.uids, geteuid().as_raw(), top.uid()),
             (&mut job.options.gids, getegid().as_raw(), top.gid()),

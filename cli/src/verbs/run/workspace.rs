@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use pando_client::{
     Client, CloneLifetime, CloneOptions, Difference, DifferenceKind, Errno, FileKind, Metadata, Snapshot,
 };
+use pando_proto::rights::Squash;
 use pando_proto::snapshots::DIRECTORY;
 
 use super::namespaces::Users;
@@ -25,6 +26,8 @@ const EMPTYING: u32 = 0o7;
 pub struct Workspace {
     /// The top directory of the clone.
     pub top: Metadata,
+    /// All in the clone belongs to the owner of `top`.
+    pub has_one_owner: bool,
     /// For a promotion: the state of the base that was cloned.
     pub since: Option<Snapshot>,
 }
@@ -91,6 +94,7 @@ pub async fn make(
     let exact = exact.filter(|cloned| !cloned.as_ref().is_err_and(|error| error.errno() == Errno::EPERM));
     // A credential may limit root too.
     let is_exact = exact.is_some() && session.credential.is_none();
+    let has_one_owner = exact.is_none() || client.mon().is_some_and(|mon| matches!(mon.squash(), Squash::All(_)));
     let cloned = match exact {
         Some(cloned) => cloned,
         None => clone::clone_as_own(session, client, &from, to, options).await.map(|(top, _)| top),
@@ -105,14 +109,23 @@ pub async fn make(
         }
         checked?;
     }
-    Ok(Workspace { top, since })
+    Ok(Workspace { top, has_one_owner, since })
 }
 
 /// Checks that a promotion of the unchanged clone would lose nothing of the base, and leave nothing behind.
 async fn check_whole(client: &Client, base: &Path, since: &Snapshot, clone: &Path) -> Result<(), Failure> {
+    let top = client.metadata(clone).await?;
+    let owner = top.uid();
+    let before = client.metadata(base).await?;
+    // Root loses no access to a base that somebody else gets. Neither does a group with the permissions of all others.
+    let group_matters = before.gid() != 0 && before.mode() >> 3 & !before.mode() & 0o7 != 0;
+    if ![0, owner].contains(&before.uid()) || group_matters && before.gid() != top.gid() {
+        let text = format!("the promotion would give all of the base to {owner}:{}", top.gid());
+        let cure = format!("add `--uid {} --gid {}`, with a credential that allows these", before.uid(), before.gid());
+        return Err(Failure::Local(format!("{text}: {cure}")));
+    }
     // Without an index, the walk copies all entries. It gives the same result.
     let _ = client.index_snapshot(base, &format!("@{}", since.number)).await;
-    let owner = client.metadata(clone).await?.uid();
     for Difference { path, kind, file_kind, .. } in client.diff_readable(since.path_in(base), clone).await?.0 {
         let in_base = base.join(&path);
         let fault = match kind {
@@ -122,7 +135,7 @@ async fn check_whole(client: &Client, base: &Path, since: &Snapshot, clone: &Pat
             _ => "would keep an old copy of",
         };
         let text = format!("the base {fault} {}, for which this user lacks permissions", text_of(&path));
-        return Err(Failure::Local(format!("{text}: promote as root, or give it to this user")));
+        return Err(Failure::Local(format!("{text}: promote as root, or change its owner or its mode")));
     }
     Ok(())
 }

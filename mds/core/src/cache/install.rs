@@ -10,7 +10,7 @@ use crate::api::{Fetch, FetchToken, Fetched};
 use crate::inode::{self, Dentry, Inode};
 use crate::interrupt::corrupt;
 use crate::records::Key;
-use crate::snapshots::DerivedNames;
+use crate::snapshots::{DerivedNames, Extent};
 use std::sync::Arc;
 
 impl Cache {
@@ -95,7 +95,8 @@ impl Cache {
     }
 
     /// Installs names from an index with their inodes, unless the range of the directory has ended meanwhile.
-    fn install_derived(&mut self, DerivedNames { dir, names, inodes }: DerivedNames) -> Result<(), Error> {
+    fn install_derived(&mut self, found: DerivedNames) -> Result<(), Error> {
+        let DerivedNames { dir, extent, entries, stored_until } = found;
         let has_changed = self.nodes.peek(dir).is_some_and(|node| match &node.inode {
             Slot::Present(inode) => inode::range_of(inode).is_none(),
             Slot::Absent => true,
@@ -104,7 +105,16 @@ impl Cache {
         if has_changed {
             return Ok(());
         }
-        for (ino, inode) in inodes {
+        let mut names = Vec::with_capacity(entries.len());
+        for (ino, inode) in &entries {
+            let dentry = Dentry { ino: *ino, kind: inode.kind(), stamp: inode.stamp };
+            names.push((checked(dir, &inode.name[..])?, dentry));
+        }
+        self.update(dir, |node| match extent {
+            Extent::One(name) => names_of(node).install_one(&name, names.first().map(|(_, dentry)| *dentry)),
+            Extent::Page { after, end } => names_of(node).install_page(&after, &names, end),
+        });
+        for (ino, inode) in entries.into_iter().filter(|(_, inode)| inode.name > stored_until) {
             // Somebody has asked for the number before the directory had its range.
             if self.nodes.peek(ino).is_some_and(|node| matches!(node.inode, Slot::Absent)) {
                 self.remove_node(ino);
@@ -114,7 +124,7 @@ impl Cache {
                 self.install_slot(ino, Slot::Present(inode), 0);
             }
         }
-        self.install_records(names)
+        Ok(())
     }
 
     /// Applies changes that another cache has made to a directory: its new inode, and its names in order (R68).
@@ -195,6 +205,6 @@ impl Cache {
     }
 }
 
-fn checked(dir: Ino, name: Bytes) -> Result<Bytes, Error> {
-    if is_file_name(&name) { Ok(name) } else { Err(corrupt("dentry key", dir)) }
+fn checked<N: AsRef<[u8]>>(dir: Ino, name: N) -> Result<N, Error> {
+    if is_file_name(name.as_ref()) { Ok(name) } else { Err(corrupt("dentry key", dir)) }
 }

@@ -355,7 +355,7 @@ impl Cache {
         });
     }
 
-    /// Forgets the names of a directory that has stored none, because it derives them from now on (R127).
+    /// Forgets the names of a directory, because it derives them from now on (R127). All must be durable.
     pub fn forget_names(&mut self, dir: Ino) {
         self.edit_node(dir, |node| node.names = None);
     }

@@ -191,13 +191,16 @@ impl Names {
     }
 
     /// Installs a page: all names from `after` to the last one of the page, or to the end of the directory.
-    pub fn install_page(&mut self, after: &[u8], entries: &[(Bytes, Dentry)], end: bool) {
+    pub fn install_page(&mut self, after: &[u8], entries: &[(impl AsRef<[u8]>, Dentry)], end: bool) {
         self.page_installed = true;
+        if after.is_empty() && end && self.map.is_empty() && !self.end_known {
+            return self.install_all(entries);
+        }
         if !after.is_empty() && !self.map.contains_key(after) && !self.gap_known_at(after) {
             self.insert(Bytes::copy_from_slice(after), State::Unknown, Stamp::default());
         }
         for (name, dentry) in entries {
-            self.install_one(name, Some(*dentry));
+            self.install_one(name.as_ref(), Some(*dentry));
         }
         let from = if after.is_empty() { Unbounded } else { Excluded(after) };
         let to = match entries.last() {
@@ -220,6 +223,17 @@ impl Names {
             self.end_known = true;
             self.gaps -= 1;
         }
+    }
+
+    /// Installs all names of a directory of which nothing is known. That needs no search for each of them.
+    fn install_all(&mut self, entries: &[(impl AsRef<[u8]>, Dentry)]) {
+        let known =
+            |dentry| Name { state: State::Present(dentry), stamp: Stamp::default(), gap_known: true, used: true };
+        self.map =
+            entries.iter().map(|(name, dentry)| (Bytes::copy_from_slice(name.as_ref()), known(*dentry))).collect();
+        self.bytes = self.map.keys().map(|name| cost(name)).sum();
+        self.end_known = true;
+        self.gaps = 0;
     }
 
     /// Known names after `after`, `limit` at most.

@@ -14,7 +14,8 @@ use crate::sweep::{Moment, Page};
 
 /// The longest rest. A session that lives on may have set an end since the last pass.
 const MAX_REST: Duration = Duration::from_secs(20);
-/// The rest of a clone after its first failure, which doubles up to the second time.
+/// The rest of a clone after its first failure, which doubles up to the second time. An error that may pass stops
+/// at [`MAX_REST`].
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(300);
 
@@ -79,7 +80,8 @@ impl EndPace {
     pub fn note_outcome(&mut self, top: Ino, outcome: Result<(), Error>, now: Moment) {
         let earlier = self.failures.remove(&top);
         if let Err(error) = outcome {
-            let pause = earlier.map_or(FIRST_PAUSE, |failure| MAX_PAUSE.min(2 * failure.pause));
+            let max_pause = if error.is_retryable() { MAX_REST } else { MAX_PAUSE };
+            let pause = earlier.map_or(FIRST_PAUSE, |failure| max_pause.min(2 * failure.pause));
             self.failures.insert(top, Failure { error, pause, until: now.boottime + pause });
         }
     }
@@ -139,6 +141,15 @@ mod tests {
         later.next_client_id += 2;
         assert!(pace.is_due(&map, &later, at(10)));
         assert_eq!(pass(&mut pace, &later, 11, &held), [(Ino(7), held.holder)]);
+    }
+
+    #[test]
+    fn r128_a_clone_is_tried_soon_after_a_long_outage() {
+        let mut pace = EndPace::default();
+        for _ in 0..10 {
+            pace.note_outcome(Ino(7), Err(Error::new(pando_proto::Reason::Unavailable, "away")), at(0));
+        }
+        assert_eq!(pass(&mut pace, &ClusterMap::default(), 20, &CloneEnd::default()), [(Ino(7), 0)]);
     }
 
     #[test]

@@ -10,13 +10,13 @@ use crate::Namespace;
 use crate::acl::has_acl;
 use crate::api::{Context, Fetch, Reads};
 use crate::data::check_writable;
-use crate::inode::{Dentry, Inode, encode, encode_body, encode_dentry, in_objects, is_dir, is_file, shared_objects};
+use crate::inode::{Dentry, Inode, encode_body, encode_dentry, in_objects, is_dir, is_file, shared_objects};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::ops::create::spread_levels;
 use crate::records::Key;
 use crate::repair::lost_bytes;
 use crate::repair::lost_parts::check_whole;
-use crate::view::{SMALL_DIRECTORY, View, as_leased};
+use crate::view::{SMALL_DIRECTORY, View, leased_record};
 
 /// A grant takes the inodes of directory entries until their records have so many bytes.
 const MAX_INODE_BYTES: usize = 256 << 10;
@@ -89,7 +89,7 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     let (inline_limit, spread_levels) = (view.inline_limit(dir)?, spread_levels(view, dir)?);
     let mut grant = Grant {
         lease: Some(DirectoryLease { dir: dir.0, exclusive: request.exclusive, inline_limit, spread_levels }),
-        inodes: vec![LeasedInode { ino: ino.0, record: encode(&*as_leased(&inode)) }],
+        inodes: vec![LeasedInode { ino: ino.0, record: leased_record(&inode) }],
         ..Grant::default()
     };
     let wanted = add_wanted(view, request, &inode, &mut grant);
@@ -216,7 +216,7 @@ fn add_inodes(view: &mut View<'_>, dir: Ino, files: impl Iterator<Item = Ino>, g
             if is_unknown || lost_bytes(&inode).is_some() {
                 continue;
             }
-            let record = encode(&*as_leased(&inode));
+            let record = leased_record(&inode);
             bytes += record.len();
             grant.inodes.push(LeasedInode { ino: ino.0, record });
         } else if !view.is_only_subtree() {

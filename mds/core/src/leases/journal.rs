@@ -13,8 +13,8 @@ use crate::api::BatchId;
 use crate::cache::Cache;
 use crate::cache_delta::CacheDelta;
 use crate::clones::replacement::awaited_remains;
-use crate::inode::{Dentry, Inode, encode, encode_dentry, is_dir, range_of};
-use crate::view::as_leased;
+use crate::inode::{Dentry, Inode, encode_dentry, is_dir, range_of};
+use crate::view::leased_record;
 
 /// Memory of the changes of one directory, which all fit into one grant. Older changes are dropped.
 const MAX_DIRECTORY_BYTES: usize = 1 << 20;
@@ -128,7 +128,7 @@ impl Journals {
         }
         missed.files = files.into_iter().collect();
         let Some((inode, batch)) = &journal.inode else { return Some((missed, None)) };
-        missed.inode = encode(&*as_leased(inode));
+        missed.inode = leased_record(inode);
         Some((missed, Some(*batch)))
     }
 

@@ -13,7 +13,7 @@ use pando_proto::mds::{
     CloneEnd, CloneState, CloneTreeRequest, CloneTreeResponse, Taker, UnshareRequest, UnshareResponse,
 };
 use pando_proto::rights::Squash;
-use pando_proto::{Errno, Error, Ino, MAX_PATH_BYTES};
+use pando_proto::{Errno, Error, Ino, MAX_PATH_BYTES, Reason};
 
 use super::create::{NewMode, create_inode};
 use crate::inode::{Inode, attr, is_dir};
@@ -143,12 +143,22 @@ pub(crate) fn may_discard(view: &View<'_>, who: Credentials<'_>, dir: &Inode, en
         && !view.ns.may_have_open_below(dir)
 }
 
+/// Puts the removal of an ended clone off while any file below a directory may be open (R128). Without a discard, the removal
+/// would store each entry in order to unlink it. Only that removal names a directory for `within`.
+pub(crate) fn await_open_files(view: &View<'_>, within: u64, dir: &Inode) -> OpResult<()> {
+    if within != 0 && view.ns.derives_names(dir) && view.ns.may_lack_handles() {
+        return Err(Error::new(Reason::Unavailable, "not all sessions have named their open files yet").into());
+    }
+    Ok(())
+}
+
 /// Gives a file its own copy of a shared content, and keeps its attributes. A directory is filled, or gives up its origin.
 pub(crate) fn unshare(view: &mut View<'_>, request: &UnshareRequest) -> OpResult<UnshareResponse> {
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = find(view, who, request.target.as_ref(), false)?;
     if request.discards {
         super::remove::check_within(view, request.within, ino)?;
+        await_open_files(view, request.within, &inode)?;
         let Some(origin) = unfilled(&inode).filter(|_| may_discard(view, who, &inode, request.ended_clone)) else {
             return Ok(UnshareResponse::default());
         };

@@ -3,7 +3,7 @@
 //! No slice needs a recall. Without an index, no operation uses a directory before its last slice, and no session has a
 //! lease on it. With an index, the first slice only takes a range, and the later ones store what readers have seen (R127).
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -144,21 +144,24 @@ fn fill(view: &mut View<'_>, filling: &Filling) -> OpResult<()> {
         // The reader and the subtree had maps from before and after a loss. The waiting jobs ask again.
         _ => return Ok(()),
     };
-    let mut snapshots = BTreeSet::new();
+    // The sweep reads the range of each pin. After many promotions, each file may have its origin in another snapshot.
+    let mut pinned = BTreeMap::<u32, Range<u64>>::new();
     let mut unfilled_inos = Vec::with_capacity(filling.entries.len());
     for (NewEntry { parent, inode }, ino) in filling.entries.iter().zip(inos.clone()) {
         if parent.is_none() {
             origin.entries += 1;
             origin.directories += u32::from(is_dir(inode));
         }
-        snapshots.extend(inode.origin.as_ref().map(|origin| origin.snapshot));
+        if let Some(shared) = &inode.origin {
+            pinned.entry(shared.snapshot).or_insert(ino..ino).end = ino + 1;
+        }
         let above = parent.map_or_else(|| lasting_ino(filling.dir, &dir), |at| unfilled_inos[at]);
         let parent = parent.map_or(filling.dir, |at| Ino(inos.start + at as u64));
         let entry = entry_in(parent, above, &origin, inode.clone());
         unfilled_inos.push(Ino(entry.unfilled_ino));
         view.put_new_entry(Ino(ino), entry);
     }
-    for snapshot in snapshots {
+    for (snapshot, inos) in pinned {
         put_pin(view, snapshot, Ino(inos.start), inos.end - inos.start, 1);
     }
     let mut dir = (*dir).clone();

@@ -41,8 +41,9 @@ use pando_proto::{ClientId, Errno, Error, Ino, SubtreeId};
 pub use self::copies::{FurtherName, copy_for, sharing, stand_in_for_names};
 pub(crate) use self::fill::without_origin;
 pub use self::fill::{FillKind, Filling, NewEntry};
+pub(crate) use self::index::Extent;
 pub use self::index::{
-    DERIVED_STAMP, DerivedNames, IndexCache, IndexedDir, Indexer, NamesRead, SharedBody, derive_inodes, is_indexed,
+    DERIVED_STAMP, DerivedNames, IndexCache, IndexedDir, Indexer, NamesRead, SharedBody, derive_inodes, read_head,
 };
 pub use self::numbers::{BY_NUMBER, shown_number};
 pub(crate) use self::places::Places;

@@ -1,6 +1,7 @@
 //! The next entries for a cloned directory, and those of some directories below it (R106).
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::{ClusterMap, Feature};
@@ -76,7 +77,9 @@ impl SliceRead {
             let (found, is_last) = derived.entries(index, &origin.after, self.max_inodes)?;
             *kind = FillKind::Derived { first: found.first().map_or(Ino(0), |(ino, _)| *ino) };
             *next = found.last().filter(|_| !is_last).map(|(_, inode)| inode.name.clone());
-            entries.extend(found.into_iter().map(|(_, inode)| NewEntry { parent: None, inode }));
+            entries.extend(
+                found.into_iter().map(|(_, inode)| NewEntry { parent: None, inode: Arc::unwrap_or_clone(inode) }),
+            );
             return Ok(true);
         }
         if origin.range.is_some() || !origin.after.is_empty() || !map.supports(Feature::Indexes) {

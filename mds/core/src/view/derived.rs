@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use pando_proto::Ino;
 use pando_proto::mds::{DerivedRange, RangeRecord};
 use smallvec::{SmallVec, smallvec};
@@ -21,12 +22,9 @@ use crate::interrupt::OpResult;
 use crate::records::Key;
 use crate::snapshots::lasting_ino;
 
-/// Returns an inode as a lease brings it. To its holder, a directory with a range looks filled, and its entries stored.
-pub(crate) fn as_leased(inode: &Inode) -> Cow<'_, Inode> {
+/// Encodes an inode as a lease brings it. To its holder, a directory with a range looks filled, and its entries stored.
+pub(crate) fn leased_record(inode: &Inode) -> Bytes {
     let mut leased = Cow::Borrowed(inode);
-    if is_derived(inode) {
-        leased.to_mut().stamp = 0;
-    }
     if inode.clone_state.is_some() || inode.replaced.is_some() {
         leased.to_mut().clone_state = None;
         leased.to_mut().replaced = None;
@@ -34,7 +32,10 @@ pub(crate) fn as_leased(inode: &Inode) -> Cow<'_, Inode> {
     if range_of(inode).is_some() {
         leased.to_mut().origin = None;
     }
-    leased
+    if is_derived(inode) {
+        leased.to_mut().stamp = 0;
+    }
+    encode(&*leased)
 }
 
 /// Returns true for an entry of a clone that nothing has changed. Only the directory of such an inode can be unfilled.
@@ -80,8 +81,11 @@ impl View<'_> {
             }
             match self.unchecked_inode(dir)?.filter(|parent| self.ns.derives_entry(parent, at, &entry)) {
                 // The ranges grow on the way up, so it has no cycle.
-                Some(parent) if is_derived(&parent) => entry = parent,
-                Some(_) => return Ok(true),
+                Some(parent) if is_derived(&parent) && dir != self.checked_parent => entry = parent,
+                Some(_) => {
+                    self.checked_parent = Ino(inode.parent);
+                    return Ok(true);
+                }
                 None if self.is_only_subtree() || self.ns.cache.peek(dir).is_some_and(|node| node.is_own) => {
                     return Ok(false);
                 }
@@ -193,5 +197,21 @@ impl View<'_> {
                 self.records.push((Key::Range(range.last()), Some(encode(&record))));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_proto::mds::FileKind;
+
+    use super::*;
+    use crate::inode::decode_inode;
+    use crate::snapshots::DERIVED_STAMP;
+
+    #[test]
+    fn r127_a_lease_shows_a_derived_file_without_its_stamp() {
+        let stored = Inode { kind: FileKind::File.into(), size: 3, unfilled_ino: 9, ..Inode::default() };
+        let derived = Inode { stamp: DERIVED_STAMP, ..stored.clone() };
+        assert_eq!(decode_inode(Ino(7), &leased_record(&derived)).unwrap(), stored);
     }
 }

@@ -62,7 +62,7 @@ impl Leases {
             LeaseRequest::Wait(until, wanted) => return self.wait_for_turn(dir, until, &wanted, conditions.now),
             LeaseRequest::Recall(conflicts) => conflicts,
         };
-        if self.recall_conflicts(client, &conflicts, conditions.now).is_some() || self.table.is_recalled(dir) {
+        if self.recall_conflicts(client, &conflicts, None, conditions.now).is_some() || self.table.is_recalled(dir) {
             return GrantDecision::Wait;
         }
         // A request for further records does not begin a new turn.

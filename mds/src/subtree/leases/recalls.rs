@@ -1,12 +1,12 @@
 //! Conflicts and recalls (R29, R32, R39).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pando_mds_core::api::Reads;
 use pando_mds_core::leases::{Access, Conflict};
-use pando_proto::mds::Recall;
 use pando_proto::mds::lease_event::Event;
+use pando_proto::mds::{DerivedRange, Recall};
 use pando_proto::{ClientId, Ino};
 
 use super::holder::{OpenRecall, RecallCause};
@@ -28,19 +28,31 @@ impl Leases {
     /// Recalls the leases that conflict with an ordinary request. Returns a directory for which the request has to wait.
     pub fn recall_for(&mut self, requester: ClientId, access: &Access, now: Duration) -> Option<Ino> {
         let conflicts = self.table.conflicts(requester, access, now);
-        self.recall_conflicts(requester, &conflicts, now)
+        self.recall_conflicts(requester, &conflicts, access.discarded, now)
     }
 
     pub(super) fn recall_conflicts(
         &mut self,
         requester: ClientId,
         conflicts: &[Conflict],
+        discarded: Option<DerivedRange>,
         now: Duration,
     ) -> Option<Ino> {
-        for conflict in conflicts {
-            let cause = if conflict.holder == requester { RecallCause::OwnRequest } else { RecallCause::Others };
-            let end = LeaseEnd { keeps_shared: conflict.keeps_shared, keeps_copy: true, ends_all: false, cause };
-            self.recall(conflict.holder, vec![conflict.dir], end, now);
+        let mut dropped = BTreeMap::<ClientId, Vec<Ino>>::new();
+        let end_for = |holder, keeps_shared, keeps_copy| {
+            let cause = if holder == requester { RecallCause::OwnRequest } else { RecallCause::Others };
+            LeaseEnd { keeps_shared, keeps_copy, ends_all: false, cause }
+        };
+        for &Conflict { dir, holder, keeps_shared } in conflicts {
+            if discarded.is_some_and(|range| range.contains(dir)) {
+                dropped.entry(holder).or_default().push(dir);
+            } else {
+                self.recall(holder, vec![dir], end_for(holder, keeps_shared, true), now);
+            }
+        }
+        // R127: a holder may have thousands of these. With a recall and a journal for each, its answers would come too late.
+        for (holder, dirs) in dropped {
+            self.recall(holder, dirs, end_for(holder, false, false), now);
         }
         conflicts.first().map(|conflict| conflict.dir)
     }

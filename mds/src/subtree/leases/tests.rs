@@ -136,6 +136,21 @@ fn r29_a_change_waits_for_the_last_reader() {
 }
 
 #[test]
+fn r127_a_discard_recalls_its_whole_range_at_once() {
+    let mut rig = Rig::with_turns();
+    let dirs = Vec::from_iter(100..120);
+    for &dir in &dirs {
+        rig.leases.decide_guess(A, STREAM, &mut DirectoryLease { dir, ..DirectoryLease::default() }, &rig.conditions);
+    }
+    let discarded = Some(pando_proto::mds::DerivedRange { first: 100, count: 20, loss_number: 0 });
+    let access = Access { discarded, ..Access::default() };
+    assert_eq!(rig.leases.recall_for(B, &access, rig.conditions.now), Some(Ino(100)));
+    assert_eq!(rig.sent(A), [Outgoing::Recall(Recall { dirs, ..recall(1) })]);
+    rig.receive(A, Request::Release(1));
+    assert_eq!(rig.leases.recall_for(B, &access, rig.conditions.now), None);
+}
+
+#[test]
 fn r39_a_reader_downgrades_the_writer_whose_log_then_closes() {
     let mut rig = Rig::new();
     assert_eq!([rig.ask(A, true), rig.ask(B, false)], [GrantDecision::Granted, GrantDecision::Wait]);

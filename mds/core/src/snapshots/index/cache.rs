@@ -1,5 +1,7 @@
 //! The heads, pages and shared bodies that a rank has read last. They never change, so all its clones share them.
 
+use std::hash::Hash;
+
 use bytes::Bytes;
 use lru::LruCache;
 use pando_proto::{Ino, ShardId};
@@ -30,53 +32,86 @@ impl Namespace {
     }
 }
 
-#[derive(Debug, PartialEq, Eq, Hash)]
-enum Cached {
-    Index(Key),
-    Body(SharedBody),
+/// The records of one kind.
+#[derive(Debug)]
+struct Part<K: Hash + Eq> {
+    records: LruCache<K, Bytes, FxBuildHasher>,
+    bytes: usize,
+}
+
+impl<K: Hash + Eq> Part<K> {
+    fn new() -> Self {
+        Self { records: LruCache::unbounded_with_hasher(FxBuildHasher), bytes: 0 }
+    }
+
+    fn insert(&mut self, key: K, value: &[u8]) {
+        self.bytes += RECORD_BYTES + value.len();
+        // The copy does not keep a whole answer of the pool alive.
+        let before = self.records.put(key, Bytes::copy_from_slice(value));
+        self.bytes -= before.map_or(0, |before| RECORD_BYTES + before.len());
+    }
+
+    fn drop_oldest(&mut self) {
+        self.bytes -= self.records.pop_lru().map_or(0, |(_, oldest)| RECORD_BYTES + oldest.len());
+    }
 }
 
 /// See the [module](self).
 #[derive(Debug)]
 pub struct IndexCache {
-    records: LruCache<Cached, Bytes, FxBuildHasher>,
-    bytes: usize,
+    indexes: Part<Key>,
+    bodies: Part<SharedBody>,
     max_bytes: usize,
 }
 
 impl IndexCache {
     /// Returns an empty cache that may grow to this size (I8).
     pub fn new(max_bytes: usize) -> Self {
-        Self { records: LruCache::unbounded_with_hasher(FxBuildHasher), bytes: 0, max_bytes }
+        Self { indexes: Part::new(), bodies: Part::new(), max_bytes }
     }
 
     pub(super) fn get(&mut self, key: &Key) -> Option<Bytes> {
-        self.records.get(&Cached::Index(key.clone())).cloned()
+        self.indexes.records.get(key).cloned()
     }
 
     /// Returns the record of a body.
     pub fn body(&mut self, body: SharedBody) -> Option<Bytes> {
-        self.records.get(&Cached::Body(body)).cloned()
+        self.bodies.records.get(&body).cloned()
     }
 
-    pub(super) fn add(&mut self, key: Key, value: &[u8]) {
-        self.insert(Cached::Index(key), value);
+    /// Adds a head or a page that the pool has.
+    pub fn add(&mut self, key: Key, value: &[u8]) {
+        self.indexes.insert(key, value);
+        self.evict();
     }
 
     /// Adds the record of a body.
     pub fn add_body(&mut self, body: SharedBody, value: &[u8]) {
-        self.insert(Cached::Body(body), value);
+        self.bodies.insert(body, value);
+        self.evict();
     }
 
-    fn insert(&mut self, key: Cached, value: &[u8]) {
-        // The copy does not keep a whole answer of the pool alive.
-        if self.records.put(key, Bytes::copy_from_slice(value)).is_none() {
-            self.bytes += RECORD_BYTES + value.len();
+    /// The larger part gives way. A job walks its tree first, so in one list its bodies would push all pages out.
+    fn evict(&mut self) {
+        while self.indexes.bytes + self.bodies.bytes > self.max_bytes {
+            if self.indexes.bytes > self.bodies.bytes { self.indexes.drop_oldest() } else { self.bodies.drop_oldest() }
         }
-        while self.bytes > self.max_bytes
-            && let Some((_, oldest)) = self.records.pop_lru()
-        {
-            self.bytes -= RECORD_BYTES + oldest.len();
-        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::snapshots::IndexedDir;
+
+    #[test]
+    fn r127_the_bodies_of_a_job_leave_the_pages_for_the_next_one() {
+        let mut cache = IndexCache::new(100_000);
+        let page = |dir| IndexedDir { snapshot: 1, loss_number: 0, dir: Ino(dir) }.page(0);
+        let body = |ino| SharedBody { snapshot: 1, shard: ShardId(0), ino: Ino(ino), vintage: 0 };
+        (0..30).for_each(|dir| cache.add(page(dir), &[0; 1000]));
+        (0..300).for_each(|ino| cache.add_body(body(ino), &[0; 1000]));
+        assert!((0..30).all(|dir| cache.get(&page(dir)).is_some()));
+        assert_eq!((0..300).filter(|ino| cache.body(body(*ino)).is_some()).count(), 56);
     }
 }

@@ -28,8 +28,9 @@ use pando_proto::mds::{IndexHead, Origin, Taker};
 
 pub use self::build::Indexer;
 pub use self::cache::{IndexCache, SharedBody};
+pub(crate) use self::read::Extent;
 pub(super) use self::read::{DerivedDir, IndexRead};
-pub use self::read::{DerivedNames, NamesRead, derive_inodes, is_indexed};
+pub use self::read::{DerivedNames, NamesRead, derive_inodes, read_head};
 use super::copy_for;
 use super::places::is_limited;
 use crate::inode::Inode;

@@ -13,7 +13,7 @@ use super::{DERIVED_STAMP, IndexCache, IndexedDir};
 use crate::Namespace;
 use crate::api::{Fetch, Fetched};
 use crate::excerpt::{Excerpt, Scan, collect_all, for_shell};
-use crate::inode::{Dentry, Inode, decode_inode, encode, encode_dentry, unfilled};
+use crate::inode::{Inode, decode_inode, encode, unfilled};
 use crate::interrupt::{OpResult, corrupt};
 use crate::pipeline::redo::decode_record;
 use crate::records::Key;
@@ -23,6 +23,9 @@ use crate::snapshots::shown::lasting_ino;
 
 /// One read takes entries until their records have so many bytes.
 const MAX_BYTES: usize = 512 << 10;
+
+/// An entry with its number. An inode is too large to be moved at each step.
+type Entry = (Ino, Arc<Inode>);
 
 /// A cloned directory that has a range.
 #[derive(Clone, Debug)]
@@ -63,12 +66,16 @@ impl IndexRead<'_> {
     }
 }
 
-/// Returns true if a directory has an index, or `None` if records are missing. This is a reader of an [`Excerpt`].
+/// Reads the head of a directory, if that has an index. This is a reader of an [`Excerpt`].
 ///
 /// # Errors
 /// A record cannot be read.
-pub fn is_indexed(excerpt: &mut Excerpt, cache: &mut IndexCache, source: IndexedDir) -> Result<Option<bool>, Error> {
-    for_shell(IndexRead { excerpt, cache }.head(source).map(|head| head.is_some()))
+pub fn read_head(
+    excerpt: &mut Excerpt,
+    cache: &mut IndexCache,
+    source: IndexedDir,
+) -> Result<Option<Option<IndexHead>>, Error> {
+    for_shell(IndexRead { excerpt, cache }.head(source))
 }
 
 impl DerivedDir {
@@ -130,12 +137,7 @@ impl DerivedDir {
     }
 
     /// Returns up to `limit` entries after a name, with their numbers. Returns true if they are the last ones.
-    pub fn entries(
-        &self,
-        index: &mut IndexRead<'_>,
-        after: &[u8],
-        limit: usize,
-    ) -> OpResult<(Vec<(Ino, Inode)>, bool)> {
+    pub fn entries(&self, index: &mut IndexRead<'_>, after: &[u8], limit: usize) -> OpResult<(Vec<Entry>, bool)> {
         let head = self.head(index)?;
         let first = head.pages.partition_point(|page| page.name <= after).saturating_sub(1);
         // The first page may have no further name, so the count begins behind it.
@@ -143,23 +145,23 @@ impl DerivedDir {
         let wanted = if after.is_empty() { limit as u64 } else { behind_first + limit as u64 };
         let end = head.pages.partition_point(|page| page.entries < wanted);
         let pages = collect_all((first..end).map(|position| self.page(index, &head, position)))?;
-        let mut entries = Vec::new();
+        let mut entries = Vec::with_capacity(limit.min(pages.iter().map(Vec::len).sum()));
         let mut bytes = 0;
         for numbered in pages.iter().flatten().filter(|numbered| numbered.entry.name > after) {
             if entries.len() == limit || bytes >= MAX_BYTES {
                 return Ok((entries, false));
             }
             bytes += numbered.entry.inode.len();
-            entries.push((numbered.ino, self.inode(numbered)?));
+            entries.push((numbered.ino, Arc::new(self.inode(numbered)?)));
         }
         Ok((entries, end == head.pages.len()))
     }
 
-    fn entry(&self, index: &mut IndexRead<'_>, name: &[u8]) -> OpResult<Option<(Ino, Inode)>> {
+    fn entry(&self, index: &mut IndexRead<'_>, name: &[u8]) -> OpResult<Option<Entry>> {
         let head = self.head(index)?;
         let position = head.pages.partition_point(|page| page.name <= name).saturating_sub(1);
         let found = self.page(index, &head, position)?.into_iter().find(|numbered| numbered.entry.name == name);
-        found.map(|numbered| Ok((numbered.ino, self.inode(&numbered)?))).transpose()
+        found.map(|numbered| Ok((numbered.ino, Arc::new(self.inode(&numbered)?)))).transpose()
     }
 
     /// Returns the inodes for sorted numbers in the range. Each page on their ways is decoded once.
@@ -211,10 +213,18 @@ fn encode_derived(inode: Inode) -> Bytes {
 #[derive(Clone, Debug)]
 pub struct DerivedNames {
     pub(crate) dir: Ino,
-    /// The names, as the pool would return them after a fill.
-    pub(crate) names: Fetched,
-    /// Their inodes.
-    pub(crate) inodes: Vec<(Ino, Arc<Inode>)>,
+    pub(crate) extent: Extent,
+    /// The entries in the order of their names.
+    pub(crate) entries: Vec<Entry>,
+    /// A fill that is under way has stored the inodes up to this name.
+    pub(crate) stored_until: Bytes,
+}
+
+/// The names for which a [`NamesRead`] has looked.
+#[derive(Clone, Debug)]
+pub(crate) enum Extent {
+    One(Bytes),
+    Page { after: Bytes, end: bool },
 }
 
 /// The read that answers a [`Fetch::Derived`].
@@ -253,24 +263,18 @@ impl NamesRead {
 
     fn read(&self, index: &mut IndexRead<'_>) -> OpResult<Option<DerivedNames>> {
         let Some(dir) = &self.dir else { return Ok(None) };
-        let dentry =
-            |(ino, inode): &(Ino, Inode)| encode_dentry(Dentry { ino: *ino, kind: inode.kind(), stamp: DERIVED_STAMP });
-        let (names, found) = match &self.wanted {
+        let (extent, mut entries) = match &self.wanted {
             Fetch::Dentries { after, limit, .. } => {
                 let (found, end) = dir.entries(index, after, *limit as usize)?;
-                let entries = found.iter().map(|entry| (entry.1.name.clone(), dentry(entry))).collect();
-                (Fetched::Dentries { dir: dir.ino, after: after.clone(), entries, end }, found)
+                (Extent::Page { after: after.clone(), end }, found)
             }
-            Fetch::Record(key @ Key::Dentry(_, name)) => {
-                let found = dir.entry(index, name)?;
-                (Fetched::Record(key.clone(), found.as_ref().map(dentry)), Vec::from_iter(found))
-            }
+            Fetch::Record(Key::Dentry(_, name)) => (Extent::One(name.clone()), Vec::from_iter(dir.entry(index, name)?)),
             _ => return Ok(None),
         };
-        // A fill that is under way has stored the first inodes.
-        let unstored = found.into_iter().filter(|(_, inode)| inode.name > dir.origin.after);
-        let inodes = unstored.map(|(ino, inode)| (ino, Arc::new(Inode { stamp: DERIVED_STAMP, ..inode }))).collect();
-        Ok(Some(DerivedNames { dir: dir.ino, names, inodes }))
+        for (_, inode) in &mut entries {
+            Arc::make_mut(inode).stamp = DERIVED_STAMP;
+        }
+        Ok(Some(DerivedNames { dir: dir.ino, extent, entries, stored_until: dir.origin.after.clone() }))
     }
 }
 

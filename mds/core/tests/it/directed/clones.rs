@@ -255,3 +255,20 @@ fn r106_the_owner_of_a_file_or_of_a_directory_above_ends_its_sharing() {
         }
     }
 }
+
+#[test]
+fn r108_a_pin_has_only_the_inodes_around_those_of_its_snapshot() {
+    let mut shell = snapshot_of(["a", "b", "c"]);
+    shell.ok(clone(0, "@1/source", "first", false));
+    shell.ok(write_file("first/d", b"text"));
+    shell.take_snapshot();
+    shell.ok(clone(0, "@2/first", "second", false));
+    let [a, d] = ["second/a", "second/d"].map(|path| shell.ino(path));
+    let pins = shell.keys(b'k').into_iter().filter_map(|key| match key {
+        pando_mds_core::records::Key::Pin(pin) if (a..=d).contains(&pin.first) => {
+            Some((pin.snapshot, pin.first, pin.count))
+        }
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(pins), [(1, a, 3), (2, d, 1)]);
+}

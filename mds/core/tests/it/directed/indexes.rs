@@ -194,6 +194,24 @@ fn r127_no_kept_copy_goes_on_after_a_discard() {
 }
 
 #[test]
+fn r128_the_removal_of_an_ended_clone_waits_for_the_end_of_a_grace_period() {
+    let mut shell = indexed_clone(["a/", "a/f", "b/", "b/f"]);
+    shell.ok(write_file("copy/new", b""));
+    let within = shell.ino("copy").0;
+    for discard in [
+        Op::Unshare(UnshareRequest { target: at("copy/a"), discards: true, within, ..Default::default() }),
+        Op::Rmdir(RmdirRequest { target: at("copy/b"), discards_unfilled: true, within, ..Default::default() }),
+    ] {
+        shell.ns.begin_grace();
+        assert_eq!(shell.refusal(discard.clone()), Some(Errno::EAGAIN));
+        shell.ns.end_grace();
+        shell.ok(discard);
+    }
+    assert_eq!(shell.list("copy"), ["a", "new"]);
+    assert!(shell.list("copy/a").is_empty());
+}
+
+#[test]
 fn r127_a_loss_voids_the_derived_inodes_and_the_names_stay() {
     let mut shell = indexed_clone(["a/", "a/f"]);
     let base = shell.ino("copy/a/f").0;

@@ -25,7 +25,7 @@ use crate::rig::{at, read_page};
 #[derive(Clone, Debug)]
 pub struct End {
     at: i64,
-    has_come: bool,
+    pub has_come: bool,
     remover: u32,
     place: (Id, String),
 }
@@ -143,7 +143,7 @@ impl Forest {
                 // R16: other permissions raise the routes below, and the next pass goes on.
                 let was_opened = matches!(results[..], [Ok(Reply::SetAttr(_))]);
                 if let Err(error) = removal.take(&self.cluster, results) {
-                    assert!(was_opened, "{error}");
+                    assert!(was_opened || !self.at(subtree).awaited.is_empty(), "{error}");
                     break;
                 }
             }

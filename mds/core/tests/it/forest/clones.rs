@@ -176,7 +176,8 @@ impl Forest {
         }
         let below = self.model.paths_below(self.model.find(0, path, true).unwrap()).into_iter().skip(1);
         let number = |(below, id)| {
-            let stat = StatRequest { target: at(&format!("{path}/{below}")), ..Default::default() };
+            let stat =
+                StatRequest { target: at(format!("{path}/{below}").trim_start_matches('/')), ..Default::default() };
             let Ok(Reply::Stat(found)) = self.run(1, 0, Op::Stat(stat)) else { panic!("{path}/{below}") };
             (id, found.attr.unwrap().ino)
         };

@@ -401,6 +401,17 @@ fn r108_a_leftover_needs_no_content() {
     run(planted(6000).with_features(9728), steps.into_iter().map(step).collect());
 }
 
+/// The copy of the cache has all names of the root. Then a clone with an index replaces the root, and the subtree moves.
+#[test]
+fn r130_a_move_forgets_the_names_of_a_replaced_root() {
+    let first = [(86, 32, 4, 2342), (94, 0, 0, 0), (0, 0, 0, 0), (86, 0, 6, 0), (86, 0, 10, 0), (94, 0, 0, 0)];
+    let second = [(53, 0, 0, 0), (86, 8, 0, 0), (86, 0, 10, 0), (86, 0, 0, 0), (86, 0, 27, 0), (94, 11, 0, 0)];
+    let third = [(146, 99, 40, 16652), (116, 0, 0, 0), (94, 0, 0, 0), (86, 35, 6, 0), (86, 6, 1, 0), (86, 0, 1, 0)];
+    let last = [(94, 0, 0, 0), (38, 0, 0, 50128), (135, 0, 53, 0), (86, 0, 1, 0), (86, 0, 1, 0), (146, 102, 65, 31248)];
+    let steps = [first, second, third, last].concat().into_iter().map(|(what, a, b, x)| Step { what, a, b, x, uid: 0 });
+    run(planted(11293).with_features(26084), steps.collect());
+}
+
 /// The budget for the cache of each subtree: so little that most operations fetch, or plenty.
 fn budgets() -> impl Strategy<Value = u64> {
     prop_oneof![6_000u64..20_000, Just(64 << 20)]

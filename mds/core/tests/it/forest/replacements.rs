@@ -40,6 +40,10 @@ impl Forest {
             x = pando_proto::random::mix(x + 1);
             x
         };
+        // A move may have copied the cache before.
+        if step.a.is_multiple_of(5) {
+            self.copy(subtree, 5000);
+        }
         for _ in 0..1 + random() % 4 / 3 {
             self.replace_once(step, subtree, random() as usize);
             (0..random() % 4).for_each(|_| self.meanwhile(step, subtree, random()));
@@ -53,8 +57,11 @@ impl Forest {
             while let Some((at, ops)) = removal.next_round() {
                 let results =
                     Vec::from_iter(ops.into_iter().map(|op| self.remove_in_remains(at, &mut ids, op, step.uid)));
-                // A rename above a subtree makes the removal begin again.
-                if removal.take(&self.cluster, results).is_err() {
+                // A rename above a subtree makes the removal begin again. So does a grace period.
+                if let Err(error) = removal.take(&self.cluster, results) {
+                    if error.reason == pando_proto::Reason::Unavailable {
+                        super::CLIENTS.into_iter().for_each(|client| self.come_back(client, true));
+                    }
                     break;
                 }
                 if random() % 8 == 0 && self.remains.contains_key(&top) {
@@ -104,6 +111,9 @@ impl Forest {
         let clones = self.clones.clone();
         let replaced = self.check(step, Op::CloneTree(request), |forest| {
             forest.model.check(step.uid, forest.map[&top].id, 1)?;
+            if forest.snapshots.taken[&number].has_ended {
+                return Err(Errno::ESTALE);
+            }
             id = forest.model.replace_tree(forest.now, step.uid, (&snapshot, from), &path)?;
             Ok(())
         });
@@ -132,7 +142,8 @@ impl Forest {
         let below = self.model.paths_below(dir);
         if below.len() > 1 {
             assert!(self.cluster.trash_over(self.subtree_of(dir)).is_none(), "R130: {below:?} miss the trash");
-            assert!(below.iter().all(|(_, id)| self.model.handles.values().all(|open| open.id != *id)), "R130");
+            // The directory itself is stored, and may be open.
+            assert!(below[1..].iter().all(|(_, id)| self.model.handles.values().all(|open| open.id != *id)), "R130");
             self.model.discard_entries(self.now, dir, &[]);
         }
     }

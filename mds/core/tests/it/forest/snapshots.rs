@@ -33,6 +33,8 @@ pub struct Taken {
     /// Empty for a hidden snapshot.
     pub name: String,
     pub model: Rc<Model>,
+    /// The top was a clone whose removal had begun. No part of it may replace a tree (R130).
+    pub has_ended: bool,
 }
 
 /// A read that gets one round of records in each step, while the tree changes.
@@ -87,7 +89,8 @@ impl Forest {
         let take = TakeSnapshot { snapshot: Some(snapshot), map_epoch: self.cluster.epoch.0, inside };
         self.command(&change_of(Change::Take(take)));
         let model = Rc::new(self.model.snapshot(self.map[&subtree].id));
-        self.snapshots.taken.insert(number, Taken { subtree, root, name, model });
+        let has_ended = matches!(self.clones.get(&self.map[&subtree].id), Some(Some(end)) if end.has_come);
+        self.snapshots.taken.insert(number, Taken { subtree, root, name, model, has_ended });
         number
     }
 

@@ -142,7 +142,9 @@ fn r108_a_full_cluster_gives_a_snapshot_out_and_removes_it() {
         pando snapshot create /base v1; rm -r a/base/deep; sync a
         # The engine frees space in the background, so the disk can have room again right after a refusal.
         number=0; until says 'is full' pando mkdir /base/$((number += 1)) && says 'is full' pando snapshot create /base $number; do
-          [ $number -lt 200 ]; pando snapshot rm /base $number 2>/dev/null || true; pando put local/large /$number || true
+          [ $number -lt 200 ]; pando snapshot rm /base $number 2>/dev/null || true
+          # A refused file takes no space, so smaller ones fill the rest.
+          for size in 9M 2M 256K; do ! head -c $size sample | pando put - /$number || break; done
         done
         # Both store a version. The second one copies objects, which exhausts the reserve for a moment.
         wait_for rm a/base/sample; wait_for truncate -s 0 a/base/large

@@ -148,6 +148,13 @@ fn r128_the_job_of_a_named_user_leaves_no_clone() {
 }
 
 #[test]
+fn r128_a_removal_below_a_quota_does_not_search_the_owner_of_each_file() {
+    run(r#"start_cluster --mds 1; make_base; pando quota set /ci --bytes 1G
+        job -- sh -c 'seq 500 | split -l 1 - deep/er/new'; wait_for has_no_clones
+        [ "$(pando --json cache mds.0 | grep -o '"inodes":{[^}]*' | grep -o '"misses":[0-9]*' | cut -d: -f2)" -lt 250 ]"#);
+}
+
+#[test]
 fn r129_git_takes_the_files_of_a_job_as_unchanged() {
     run(r#"start_cluster; make_base; pando mount --background /ci/base src
         export GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=user.name GIT_CONFIG_VALUE_0=test EMAIL=test@example.invalid
@@ -182,7 +189,24 @@ fn r128_a_user_with_a_credential_runs_a_job_in_a_user_namespace() {
         pando clone --own --uid 1234 --gid 1234 /ci/base/.snapshots/v1 /jobs/own; pando chmod 0 /jobs/own/file
         says 'would lose file' user_job /jobs/own --promote -- true
         pando chmod 600 /jobs/own/file; user_job /jobs/own --promote -- touch new; pando stat /jobs/own/new
+        # Neither may it take the base from its owner.
+        install -o 1234 -m 600 $PANDO_CREDENTIAL root.pem
+        says 'uid 1234 --gid 1234' as_user ./pando --uid 0 --gid 0 --credential root.pem run --at src /jobs/own --promote -- true
+        # git refuses a tree that seems to belong to somebody else.
+        pando user add one --path /jobs --rw --as-user 1234:1234 --dir data/credentials
+        [ "$(pando --credential data/credentials/one.pem run --at src /jobs/own -- stat -c %u . new | xargs)" = '0 0' ]
         says 'no right' pando --credential ci.pem clone --list; pando --credential ci.pem clone --list /ci | grep other"#);
+}
+
+#[test]
+fn r43_a_job_sees_foreign_changes_at_once_and_its_leftovers_get_errors() {
+    run(r#"start_cluster; make_base
+        # The pause is longer than other mounts remember a name.
+        job -- sh -ec 'cat file; [ ! -e moved ]; sleep 4.5; pando mv $PANDO_WORKSPACE/file $PANDO_WORKSPACE/moved
+          [ ! -e file ]; grep base moved'
+        job -- sh -ec 'cd deep/er; cat aa; exec 7<aa
+          (until [ -e $here/ended ]; do sleep 0.1; done; set +e; stat aa; first=$?; cat <&7; echo $first $? >$here/codes) &'
+        touch ended; wait_for test -s codes; [ "$(cat codes)" = '1 1' ]"#);
 }
 
 #[test]
