@@ -41,6 +41,7 @@ pub struct ClientBuilder {
     description: String,
     mounted_path: PathBuf,
     wants_reduced_map: bool,
+    data_threads: usize,
 }
 
 impl ClientBuilder {
@@ -52,6 +53,7 @@ impl ClientBuilder {
             clock: Arc::new(SystemClock),
             mounted_path: PathBuf::new(),
             wants_reduced_map: false,
+            data_threads: 0,
             caller: Caller::default(),
             deadline: DEFAULT_DEADLINE,
             connect_limit: None,
@@ -106,6 +108,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Lets up to so many threads of the client carry its reads and writes from 256 KiB on, each with its own connections.
+    /// The OSDs then use further threads too. The default is 0, and more than 64 count as 64.
+    pub fn data_threads(mut self, count: usize) -> Self {
+        self.data_threads = count;
+        self
+    }
+
     /// Replaces TCP by another network, for simulations.
     pub fn net(mut self, net: Arc<dyn Net>) -> Self {
         self.net = net;
@@ -136,6 +145,7 @@ impl ClientBuilder {
         let shutdown = Shutdown::default();
         let map = mon.watch(map, shutdown.clone());
         let session = Session::new(client, self.net, self.clock, map, Some(mon), shutdown);
+        session.objects.allow_data_threads(self.data_threads);
         let client = Client::new(session, self.caller, self.deadline);
         client.session().spawn_background();
         Ok(client)

@@ -57,7 +57,10 @@ mod trash;
 mod types;
 
 pub use builder::ClientBuilder;
-pub use cache::{Cache, CacheContents, CacheOptions, CachedFile, Coverage, Covered, Inode, Loan, OuterCache};
+pub use cache::{
+    Cache, CacheContents, CacheOptions, CachedFile, Coverage, Covered, Inode, Loan, OuterCache, SnapshotCache,
+    SnapshotFile,
+};
 pub use client::Client;
 pub use error::{Error, Result};
 pub use file::{File, OpenOptions};

@@ -68,6 +68,8 @@ pub struct Config {
     pub inline_sync: Duration,
     /// Reads that the disk gets at once, each on a thread of its own.
     pub read_threads: usize,
+    /// The threads for connections that carry only large data. With `inline_io`, there are none.
+    pub data_threads: usize,
     /// Object headers kept in memory for each placement group.
     pub header_cache: usize,
     /// The percentage of the disk in use from which on only deletes are accepted (I9).
@@ -92,6 +94,7 @@ impl Config {
             inline_io: false,
             inline_sync: Duration::from_micros(200),
             read_threads: 32,
+            data_threads: pando_rpc::DataThreads::DEFAULT_COUNT,
             header_cache: 4096,
             full_ratio_percent: 95,
             bucket: None,

@@ -187,6 +187,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         mon: mon.clone(),
         links: Links::new(Arc::clone(&env.net)),
         shutdown: env.shutdown.clone(),
+        runtime: tokio::runtime::Handle::current(),
 
         request_memory: Arc::new(Semaphore::new(REQUEST_MEMORY_KIB)),
         failure: Arc::default(),
@@ -223,8 +224,10 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     let routes = services::routes(&osd).await;
     let failure = Arc::clone(&osd.failure);
     let stopped = tokio::spawn(async move {
+        let threads = pando_rpc::DataThreads::new(if osd.config.inline_io { 0 } else { osd.config.data_threads });
         let serving =
-            tokio::spawn(pando_rpc::serve_guarded(listener, routes, env.shutdown.clone(), osd.map.subscribe()));
+            pando_rpc::serve_with_threads(threads, listener, routes, env.shutdown.clone(), osd.map.subscribe());
+        let serving = tokio::spawn(serving);
         let saving = saver.bucket_writer(directory.uuid(), osd.bucket.subscribe());
         let following = tokio::spawn(follow_map(Arc::clone(&osd), saver));
         let watching = tokio::spawn(watch_space(Arc::clone(&osd)));

@@ -62,6 +62,8 @@ pub(crate) struct Osd {
     pub links: Links,
     /// The signal to stop.
     pub shutdown: Shutdown,
+    /// The runtime of the placement groups. A call may run on another one (R134).
+    pub runtime: tokio::runtime::Handle,
 
     /// The free memory for requests, in units of 1 KiB.
     pub request_memory: Arc<Semaphore>,
@@ -167,7 +169,7 @@ impl Osd {
             let view = self.view();
             if newest > view.map.epoch {
                 // The placement group may be in the next map (R14).
-                tokio::spawn(Arc::clone(self).dispatch_later(pg, requests, newest));
+                self.runtime.spawn(Arc::clone(self).dispatch_later(pg, requests, newest));
             } else {
                 self.refuse(pg, requests);
             }

@@ -88,6 +88,9 @@ struct Settings {
     /// Reads that the disk gets at once, from 1 to 1024 [default: 32].
     #[arg(long, value_name = "COUNT")]
     read_threads: Option<usize>,
+    /// Threads that carry the large reads and writes of mounts, from 0 to 64 [default: 4].
+    #[arg(long, value_name = "COUNT")]
+    data_threads: Option<usize>,
     /// Percent of the disk in use from which on only deletes are accepted [default: 95].
     #[arg(long, value_name = "PERCENT")]
     full_ratio_percent: Option<u8>,
@@ -107,6 +110,7 @@ impl Settings {
             weight: self.weight.or(file.weight),
             cache_bytes: self.cache_bytes.or(file.cache_bytes),
             read_threads: self.read_threads.or(file.read_threads),
+            data_threads: self.data_threads.or(file.data_threads),
             full_ratio_percent: self.full_ratio_percent.or(file.full_ratio_percent),
             ..file
         }
@@ -142,6 +146,11 @@ impl Settings {
         if let Some(count) = self.read_threads {
             anyhow::ensure!((1..=1024).contains(&count), "--read-threads takes 1 to 1024, not {count}");
             config.read_threads = count;
+        }
+        if let Some(count) = self.data_threads {
+            let most = pando_rpc::DataThreads::MAX_COUNT;
+            anyhow::ensure!(count <= most, "--data-threads takes 0 to {most}, not {count}");
+            config.data_threads = count;
         }
         if let Some(percent) = self.full_ratio_percent {
             anyhow::ensure!((1..=100).contains(&percent), "--full-ratio-percent takes 1 to 100, not {percent}");

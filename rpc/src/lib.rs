@@ -9,6 +9,7 @@
 //! | [`clock`] | clocks behind a trait, and leases |
 //! | [`server`], [`mod@channel`] | servers and client connections with common limits; the port for metrics and the console |
 //! | [`pipe`], [`queue`] | many requests on one stream |
+//! | [`bulk`], [`DataThreads`] | calls whose data are not copied; the threads that carry them |
 //! | [`directory`] | data directories that survive a power failure |
 //! | [`awaited`] | what a slow call waits for |
 //! | [`Backoff`] | growing pauses between attempts |
@@ -25,8 +26,10 @@
 pub mod audit;
 pub mod awaited;
 mod backoff;
+pub mod bulk;
 pub mod channel;
 pub mod clock;
+mod data_threads;
 pub mod directory;
 pub mod hold_open;
 #[cfg(feature = "server")]
@@ -55,6 +58,7 @@ pub use awaited::waiting_for;
 pub use backoff::Backoff;
 pub use channel::{Keepalive, answers, channel, channel_with};
 pub use clock::{Clock, Lease, SystemClock, TokioClock};
+pub use data_threads::{DataThreads, Seat};
 pub use hold_open::HoldOpenNet;
 #[cfg(feature = "server")]
 pub use log::log_to_stderr;
@@ -64,7 +68,7 @@ pub use rough_duration::rough_duration;
 #[cfg(feature = "server")]
 pub use server::{
     AnswerMemory, HeldMemory, HttpCaller, HttpPort, HttpRefusal, Peer, QueuedBytes, StreamBudget, StreamMemory, bind,
-    serve, serve_guarded, standard_routes,
+    serve, serve_guarded, serve_with_threads, standard_routes,
 };
 pub use shutdown::Shutdown;
 pub use signals::{StopSignals, limit_stop_time};

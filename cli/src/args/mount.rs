@@ -19,7 +19,8 @@ pub struct MountArgs {
     pub dir: PathBuf,
     /// Options separated by commas: `ro`, `allow_other`, `sync`, `sync_close`, `nosuid`, `noexec`, `nodev`, `nospin`, `reflink`,
     /// `subdir=PATH`, `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=DURATION]`, `credential=FILE`,
-    /// `http=HOST:PORT`, `http_name=HOST`, `http_cert=FILE`, `log_file=PATH`, `guard`, `stop_wait=DURATION`, `df_shared`, `remount`.
+    /// `http=HOST:PORT`, `http_name=HOST`, `http_cert=FILE`, `log_file=PATH`, `guard`, `stop_wait=DURATION`, `df_shared`,
+    /// `data_threads=COUNT`, `remount`.
     #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Return when the file system is mounted, and serve it in the background.
@@ -124,6 +125,11 @@ pub fn as_mount_options(message: &str) -> String {
     message.replace("--http-", "-o http_").replace("--http ", "-o http=").replace("--http", "-o http")
 }
 
+fn parse_data_threads(text: &str) -> Result<usize, String> {
+    let most = pando_rpc::DataThreads::MAX_COUNT;
+    text.parse().ok().filter(|count| *count <= most).ok_or_else(|| format!("give a number from 0 to {most}"))
+}
+
 impl MountArgs {
     fn each_option(&self) -> impl Iterator<Item = &str> {
         self.options.iter().map(|option| option.trim()).filter(|option| !option.is_empty())
@@ -156,6 +162,7 @@ impl MountArgs {
                 ("allow_other", "") => options.allow_other = true,
                 ("idmap", "") => options.allows_idmap = true,
                 ("cache_bytes", size) => options.cache.bytes = parse_cache_bytes(size).map_err(in_option)?,
+                ("data_threads", count) => options.data_threads = Some(parse_data_threads(count).map_err(in_option)?),
                 ("uid", ids) => options.uids.0.push(parse_ids(ids, rustix::process::geteuid().as_raw())?),
                 ("gid", ids) => options.gids.0.push(parse_ids(ids, rustix::process::getegid().as_raw())?),
                 _ if option == "wait" => options.wait = Duration::MAX,

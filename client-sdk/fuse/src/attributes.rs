@@ -12,7 +12,7 @@ use rustix::thread::CapabilitySet;
 use crate::Result;
 use crate::call::{Call, Rights, as_user, is_squashed, may_write, outlast_program};
 use crate::convert::{self, errno};
-use crate::mount_table::{RIGHT_ATTRIBUTE, SOURCE_ATTRIBUTE};
+use crate::mount_table::{RIGHT_ATTRIBUTE, SNAPSHOT_ATTRIBUTE, SOURCE_ATTRIBUTE};
 use crate::options::IdMap;
 use crate::pages::Asker;
 
@@ -173,7 +173,11 @@ impl Call {
                 return Ok(self.mount.source.clone().into());
             }
             if name == RIGHT_ATTRIBUTE.as_bytes() {
-                return Ok(if may_write(self.mount.connection.last_cache().client()) { "rw" } else { "ro" }.into());
+                let is_writable = may_write(self.mount.connection.last_cache().client()) && !self.is_in_snapshot();
+                return Ok(if is_writable { "rw" } else { "ro" }.into());
+            }
+            if name == SNAPSHOT_ATTRIBUTE.as_bytes() && self.is_in_snapshot() {
+                return Ok("1".into());
             }
         }
         if self.is_in_snapshot() {
@@ -201,6 +205,13 @@ impl Call {
             return Err(Errno::ENODATA);
         }
         let (path, client) = self.place().await?;
+        // The kernel asks for the ACL of each file that another user owns.
+        if self.is_acl(name)
+            && let Some(found) = self.mount.snapshot_cache.cached_metadata(&client, &path)
+            && found.as_proto().mode_with_acl.is_none()
+        {
+            return Err(Errno::ENODATA);
+        }
         let value = path.get_xattr(&client, name).await.map_err(errno)?;
         if self.is_acl(name) { self.map_acl(&value, IdMap::to_local) } else { Ok(value) }
     }

@@ -112,7 +112,8 @@ impl Call {
     pub async fn flush(self, handle: FileHandle, owner: LockOwner) -> Result<()> {
         if self.is_in_snapshot() {
             self.mount.snapshot_locks.release_owner(self.ino, owner);
-            return Ok(());
+            // On a mount of one snapshot, the kernel keeps the locks itself. It sends no further such request after ENOSYS.
+            return if self.mount.shows_one_snapshot() { Err(Errno::ENOSYS) } else { Ok(()) };
         }
         // The data come first, because the next holder of a lock relies on them.
         let open = self.mount.files.get(handle).ok_or(Errno::EBADF)?;
@@ -282,7 +283,7 @@ impl Call {
                 return frame.seek(offset, whence == SEEK_DATA);
             }
             let open = Box::pin(self.file_in_snapshot(handle)).await?;
-            return seek(&open.0, offset, whence).await.map_err(errno);
+            return seek(open.uncached(), offset, whence).await.map_err(errno);
         }
         let (_, file) = self.file(handle).await?;
         let found = file.inode().metadata().await.map_err(errno)?.value;

@@ -15,6 +15,7 @@ use crate::data::Opened;
 use crate::listing::{ListedEntry, Listing, Page, Source};
 use crate::listing_reply::ListingReply;
 use crate::names::Entry;
+use crate::unopened::NO_HANDLE;
 
 /// The bit for reads in the mask of access(2).
 const R_OK: u32 = 4;
@@ -48,11 +49,13 @@ impl Listed {
         let mount = &self.call.mount;
         let Some(device) = mount.device.get() else { return reply.error(Errno::EIO) };
         let mut reply = ListingReply::new(reply);
+        let in_snapshot = self.call.lookups_in_snapshot(&self.cache);
         for listed in self.entries() {
             if !reply.has_room_for(listed.name) {
                 break;
             }
-            reply.add(mount.kernel.to_kernel(listed.ino).0, &listed, self.look_up(&listed));
+            let entry = in_snapshot.as_ref().map_or_else(|| self.look_up(&listed), |look_up| look_up(listed.name));
+            reply.add(mount.kernel.to_kernel(listed.ino).0, &listed, entry);
         }
         reply.send(device.as_fd(), self.call.id);
     }
@@ -84,7 +87,7 @@ impl Call {
     pub async fn opendir(self) -> Result<Opened> {
         let cache = self.mount.connection.cache().await;
         if self.is_in_snapshot() {
-            return Box::pin(self.opendir_in_snapshot(&cache, R_OK)).await;
+            return Box::pin(self.opendir_in_snapshot(R_OK)).await;
         }
         self.note_listing(&cache);
         // R75: the kernel lets root pass, and may have the listing from another user.
@@ -119,7 +122,12 @@ impl Call {
 
     /// Lists a directory until the entries after the position `offset` begin to be known.
     pub async fn readdir(self, handle: FileHandle, offset: u64) -> Result<Listed> {
-        let mut listing = self.mount.directories.get(handle).ok_or(Errno::EBADF)?.lock_owned().await;
+        let open = if handle == NO_HANDLE {
+            self.unopened_directory()?
+        } else {
+            self.mount.directories.get(handle).ok_or(Errno::EBADF)?
+        };
+        let mut listing = open.lock_owned().await;
         let cache = self.mount.connection.cache().await;
         let is_cached = listing.is_cached;
         // The permission was checked when the directory was opened.
@@ -150,6 +158,10 @@ impl Call {
             self.mount.kernel.pages(|pages| pages.bypass(self.ino));
             self.mount.kernel.invalidate_attributes(self.ino);
         }
-        Ok(Listed { call: self, cache, listing, offset })
+        let listed = Listed { call: self, cache, listing, offset };
+        if handle == NO_HANDLE && listed.entries().next().is_none() {
+            listed.call.mount.unopened.directories.lock().pop(&(listed.call.ino, listed.call.pid));
+        }
+        Ok(listed)
     }
 }

@@ -23,6 +23,7 @@ use crate::locks::END_OF_FILE;
 use crate::mounted::Mounted;
 use crate::moved_dirs::may_be_stand_in;
 use crate::names::Entry;
+use crate::read_replies::STREAM_READ_BYTES;
 use crate::serve::{Target, serve};
 use crate::{Result, convert};
 
@@ -45,7 +46,7 @@ macro_rules! answer {
 }
 
 fn target<'t>(operation: &'static str, ino: INodeNo, locked: &'t [INodeNo]) -> Target<'t> {
-    Target { operation, ino, locked, is_direct: false }
+    Target { operation, ino, locked, is_direct: false, is_large: false }
 }
 
 fn has_direct_flag(flags: OpenFlags) -> bool {
@@ -100,7 +101,9 @@ impl Filesystem for MountedFilesystem {
         // The kernel keeps the locks itself then, as for a local disk.
         wanted.set(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS, !self.0.shows_one_snapshot());
         // Attributes in listings are of use only if the kernel may keep names (R43).
-        wanted.set(InitFlags::FUSE_DO_READDIRPLUS, config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY));
+        let keeps_names =
+            config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY) || self.0.shows_one_snapshot();
+        wanted.set(InitFlags::FUSE_DO_READDIRPLUS, keeps_names);
         // Each inode then costs a further request, if others than its owner use it.
         wanted.set(InitFlags::FUSE_POSIX_ACL | InitFlags::FUSE_DONT_MASK, self.0.has_acls);
         if self.0.options.allows_idmap {
@@ -324,14 +327,16 @@ impl Filesystem for MountedFilesystem {
         if fills_pages {
             self.0.kernel.pages(|pages| pages.note_fill(ino.0));
         }
-        let target = Target { is_direct: has_direct_flag(flags), ..target("read", ino, &[]) };
-        let metrics = self.0.metrics.clone();
-        let answer = move |outcome: Result<Bytes>| {
-            if let (Some(metrics), Ok(bytes)) = (metrics, &outcome) {
-                metrics.read_bytes.inc_by(bytes.len() as f64);
+        let is_large = size >= STREAM_READ_BYTES;
+        let target = Target { is_direct: has_direct_flag(flags), is_large, ..target("read", ino, &[]) };
+        let mount = Arc::clone(&self.0);
+        let reader = request.pid();
+        let answer = answer!(reply, |bytes| {
+            if let Some(metrics) = &mount.metrics {
+                metrics.read_bytes.inc_by(Bytes::len(&bytes) as f64);
             }
-            data(reply)(outcome);
-        };
+            mount.read_replies.send(reply, bytes, size, reader);
+        });
         serve(&self.0, request, target, |call| call.read(handle, offset, size, fills_pages), answer);
     }
 
@@ -356,7 +361,7 @@ impl Filesystem for MountedFilesystem {
         serve(
             &self.0,
             request,
-            Target { is_direct, ..target("write", ino, &[]) },
+            Target { is_direct, is_large: length >= STREAM_READ_BYTES, ..target("write", ino, &[]) },
             |call| call.write(handle, offset, data, kind, flags),
             answer,
         );

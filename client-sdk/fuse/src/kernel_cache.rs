@@ -1,26 +1,21 @@
 //! Names and attributes that the kernel keeps while leases cover them (R43).
-//!
-//! Attributes can be invalidated at any time. A name can expire only under the lock of its directory, and the holder of
-//! this lock may wait for the cluster. So names expire in the background. Meanwhile the attributes of their directory
-//! are invalid. The kernel asks for them before each walk through the directory, and this request waits: at most
-//! until the names have timed out.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt as _;
+mod names;
+
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use fuser::{INodeNo, InitFlags, Notifier};
-use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
-use pando_client::{Cache, CachedFile, Caller, Coverage, Covered, Metadata, OuterCache, ReconnectingCache};
+use pando_client::{Cache, CachedFile, Caller, Covered, Metadata, OuterCache, ReconnectingCache};
 use pando_rpc::waiting_for;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::caller::Processes;
-use crate::moved_dirs::{MovedDirs, Place, may_be_stand_in};
-use crate::name_table::{NAME_TIMEOUT, Name, NameTable, Names, REPEAT_TIME, Walk};
+use crate::moved_dirs::{MovedDirs, may_be_stand_in};
+use crate::name_table::NameTable;
 use crate::pages::{Asker, PageUpdate, Pages};
 use crate::readers::Readers;
 use crate::shrink::{MAX_DELAY, Step};
@@ -35,14 +30,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const PAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time within which the kernel gets a notification that a thread has begun to send.
 const NOTIFICATION_TIME: Duration = Duration::from_millis(20);
-/// Longest time that a walk waits for the removal of a name. The caller itself may hold the lock of its directory.
-const REMOVAL_WAIT: Duration = Duration::from_millis(250);
 /// Largest file whose pages are filled when it is opened.
 const MAX_STORED_BYTES: u64 = 64 << 10;
 /// Directories whose names expire at the same time, each on a thread.
 const MAX_THREADS: usize = 8;
-/// Names that are compared with the cluster at the same time.
-const MAX_PARALLEL_CHECKS: usize = 64;
 
 /// The tables share one lock, so that an answer is entered either before or after an invalidation.
 struct Tables {
@@ -58,6 +49,8 @@ pub struct KernelCache {
     capabilities: OnceLock<InitFlags>,
     /// The channel to the kernel.
     notifier: OnceLock<Notifier>,
+    /// The mount is about to end.
+    is_ending: AtomicBool,
     tables: Mutex<Tables>,
     pub readers: Readers,
     pub moved_dirs: Mutex<MovedDirs>,
@@ -93,12 +86,13 @@ impl Drop for SizeRequest<'_> {
 }
 
 impl KernelCache {
-    pub fn new(root: u64, budget_bytes: usize) -> Self {
-        let tables = Tables { names: NameTable::new(budget_bytes), pages: Pages::default() };
+    pub fn new(root: u64, names: NameTable) -> Self {
+        let tables = Tables { names, pages: Pages::default() };
         Self {
             root,
             capabilities: OnceLock::new(),
             notifier: OnceLock::new(),
+            is_ending: AtomicBool::new(false),
             tables: Mutex::new(tables),
             readers: Readers::default(),
             moved_dirs: Mutex::default(),
@@ -120,6 +114,16 @@ impl KernelCache {
     /// Connects to the kernel, before its first request is served.
     pub fn connect(&self, notifier: Notifier) {
         let _ = self.notifier.set(notifier);
+    }
+
+    pub fn is_ending(&self) -> bool {
+        self.is_ending.load(Ordering::Relaxed)
+    }
+
+    /// Notes that the mount refuses all further requests. So no call gets past an invalid directory or open file, and the
+    /// other files of the tree need no notifications.
+    pub fn note_end(&self) {
+        self.is_ending.store(true, Ordering::Relaxed);
     }
 
     /// Returns the number that the kernel uses for an inode.
@@ -181,24 +185,6 @@ impl KernelCache {
         Box::pin(tokio::time::sleep(NOTIFICATION_TIME)).await;
         self.pages(|pages| pages.note_refusal(ino, thread));
         false
-    }
-
-    /// Removes a name that is gone from the cluster. That also detaches the file systems that are mounted below it.
-    pub async fn remove_name(self: &Arc<Self>, Place { parent, name }: Place) {
-        let this = Arc::clone(self);
-        let removing = tokio::spawn(async move {
-            let _thread = this.threads.acquire().await;
-            while this.tables.lock().names.is_busy(parent) {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            let sender = Arc::clone(&this);
-            let send =
-                move || sender.notify(|kernel| kernel.inval_entry(sender.to_kernel(parent), OsStr::from_bytes(&name)));
-            let _ = tokio::task::spawn_blocking(send).await;
-        });
-        let abort = removing.abort_handle();
-        let _ = waiting_for("the kernel to drop names", tokio::time::timeout(REMOVAL_WAIT, removing)).await;
-        abort.abort();
     }
 
     /// Uses the table of the files whose pages the kernel may have.
@@ -360,14 +346,6 @@ impl KernelCache {
         outcome
     }
 
-    /// Keeps forgetting the names that have timed out.
-    pub async fn watch_names(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(NAME_TIMEOUT).await;
-            self.tables.lock().names.forget_old(Instant::now());
-        }
-    }
-
     /// Keeps removing stale pages of open files. mmap(2) and splice(2) use pages without asking for attributes.
     ///
     /// Files about which the kernel asks are left to these requests. A notification would make the kernel ignore their
@@ -392,165 +370,15 @@ impl KernelCache {
             }
         }
     }
-
-    /// Returns the time for which the kernel may keep a name, or its absence, and remembers the name.
-    pub fn keep_name(&self, cache: &Cache, dir: u64, name: &[u8], found: Covered<Option<u64>>) -> Duration {
-        let names = &mut self.tables.lock().names;
-        // Other kernels can only remove a name, which also detaches the file systems that are mounted there.
-        if !self.offers(InitFlags::FUSE_HAS_EXPIRE_ONLY) || !names.accepts(dir) || !cache.still_covers(found.coverage) {
-            return Duration::ZERO;
-        }
-        names.remember(dir, name, Name { ino: found.value, answered_at: Instant::now(), has_expired: false });
-        NAME_TIMEOUT
-    }
-
-    /// Returns true if the kernel should list a directory again, to renew its names.
-    pub fn needs_listing(&self, dir: u64) -> bool {
-        self.offers(InitFlags::FUSE_HAS_EXPIRE_ONLY) && self.tables.lock().names.begin_listing(dir, Instant::now())
-    }
-
-    /// Forgets a name that the kernel removes or replaces itself.
-    pub fn forget_name(&self, dir: u64, name: &[u8]) {
-        self.tables.lock().names.take_name(dir, name);
-    }
-
-    /// Follows a rename. The kernel gives the timeout of the old name to the new one.
-    pub fn rename(
-        self: &Arc<Self>,
-        cache: &Cache,
-        names: [(u64, &[u8]); 2],
-        is_exchange: bool,
-        coverage: Option<Coverage>,
-    ) {
-        let table = &mut self.tables.lock().names;
-        let [from, to] = names.map(|(dir, name)| table.take_name(dir, name));
-        for ((dir, name), moved) in names.into_iter().zip([to.filter(|_| is_exchange), from]) {
-            let Some(moved) = moved.map(|moved| Name { has_expired: false, ..moved }) else { continue };
-            if cache.still_covers(coverage) {
-                table.remember(dir, name, moved);
-            } else {
-                self.expire_name(table, dir, name, moved);
-            }
-        }
-    }
-
-    /// Expires the names of a rename under a stand-in. The kernel leaves those of the directory itself unchanged (R112).
-    pub fn expire_renamed(self: &Arc<Self>, names: [(u64, &[u8]); 2]) {
-        let table = &mut self.tables.lock().names;
-        let [from, to] = names.map(|(dir, name)| table.take_name(dir, name));
-        for ((dir, name), known) in names.into_iter().zip([from.or(to), to.or(from)]) {
-            if let Some(known) = known {
-                self.expire_name(table, dir, name, Name { has_expired: false, ..known });
-            }
-        }
-    }
-
-    /// Expires a name, and makes the walks through its directory wait for that.
-    fn expire_name(self: &Arc<Self>, table: &mut NameTable, dir: u64, name: &[u8], known: Name) {
-        self.start_expiry(table, dir, Names::from([(name.into(), known)]));
-        table.block_walks(dir);
-        // `invalidate_attributes` would take the lock of the tables again.
-        self.notify(|kernel| kernel.inval_inode(self.to_kernel(dir), -1, 0));
-    }
-
-    /// Counts the start or the end of a request that waits while the kernel may hold the lock of a directory. No thread
-    /// asks for this lock meanwhile: the process could not be killed while it waits.
-    pub fn set_busy(&self, dir: u64, is_busy: bool) {
-        let names = &mut self.tables.lock().names;
-        names.set_busy(dir, is_busy);
-        if names.is_expiring(dir) {
-            self.changed.notify_waiters();
-        }
-    }
-
-    pub fn is_busy(&self, dir: u64) -> bool {
-        self.tables.lock().names.is_busy(dir)
-    }
-
-    fn start_expiry(self: &Arc<Self>, table: &mut NameTable, dir: u64, names: Names) {
-        if table.add_to_expiry(dir, names) {
-            tokio::spawn(Arc::clone(self).expire_all(dir));
-        }
-    }
-
-    /// Expires the names of a directory until none is left.
-    async fn expire_all(self: Arc<Self>, dir: u64) {
-        let mut recent = Names::new();
-        loop {
-            if !self.tables.lock().names.is_busy(dir) {
-                let _thread = self.threads.acquire().await;
-                let this = Arc::clone(&self);
-                recent.extend(tokio::task::spawn_blocking(move || this.expire_names(dir)).await.unwrap_or_default());
-            }
-            let is_done = self.tables.lock().names.finish_expiry(dir);
-            self.changed.notify_waiters();
-            if is_done {
-                break;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        if !recent.is_empty() {
-            tokio::time::sleep(REPEAT_TIME).await;
-            self.start_expiry(&mut self.tables.lock().names, dir, recent);
-        }
-    }
-
-    /// Expires each name of a directory once. Returns those that have to expire again after [`REPEAT_TIME`].
-    fn expire_names(&self, dir: u64) -> Names {
-        let names = self.tables.lock().names.expiring_names(dir);
-        let mut recent = Names::new();
-        for (name, known) in names {
-            let now = Instant::now();
-            let mut tables = self.tables.lock();
-            if tables.names.is_busy(dir) {
-                break;
-            }
-            tables.names.begin_call(dir, now);
-            drop(tables);
-            self.notify(|kernel| kernel.expire_entry(self.to_kernel(dir), OsStr::from_bytes(&name)));
-            let age = now - known.answered_at;
-            if let Some(ino) = known.ino.filter(|_| age < REPEAT_TIME) {
-                // The kernel may have created the inode after the invalidation of its attributes.
-                self.send_invalidation(ino, true);
-                recent.insert(name.clone(), Name { has_expired: true, ..known });
-            }
-            self.tables.lock().names.end_call(dir, &name, known, age);
-        }
-        recent
-    }
-
-    /// Waits until a walk through a directory finds no outdated name.
-    pub async fn wait_for_walk(&self, cache: &Cache, dir: u64) {
-        let mut is_outdated = false;
-        loop {
-            let changed = self.changed.notified();
-            let Walk::Blocked(stuck_for) = self.tables.lock().names.walk(dir, Instant::now()) else { return };
-            // The caller itself may hold the lock for which the expiry waits.
-            if !is_outdated && stuck_for > POLL_INTERVAL {
-                if Box::pin(self.are_names_true(cache, dir)).await {
-                    return;
-                }
-                is_outdated = true;
-                self.tables.lock().names.set_contended(dir, Instant::now());
-            }
-            let _ = waiting_for("the kernel to drop names", tokio::time::timeout(POLL_INTERVAL, changed)).await;
-        }
-    }
-
-    /// Returns true if the cluster agrees with all names of a directory that have not expired yet.
-    async fn are_names_true(&self, cache: &Cache, dir: u64) -> bool {
-        let mut names = self.tables.lock().names.expiring_names(dir);
-        names.retain(|_, known| !known.has_expired);
-        let check = |(name, known): (Box<[u8]>, Name)| async move {
-            let found = cache.inode(dir, Caller::default()).find(&name).await;
-            found.is_ok_and(|found| found.value.map(|found| found.ino()) == known.ino)
-        };
-        futures_util::stream::iter(names).map(check).buffer_unordered(MAX_PARALLEL_CHECKS).all(std::future::ready).await
-    }
 }
 
 impl OuterCache for KernelCache {
     fn invalidate(self: Arc<Self>, dirs: Vec<u64>, inodes: Vec<u64>) -> BoxFuture<'static, ()> {
+        if self.is_ending() {
+            let open = self.pages(|pages| pages.open_files());
+            dirs.into_iter().chain(open).for_each(|ino| self.invalidate_attributes(ino));
+            return Box::pin(std::future::ready(()));
+        }
         {
             let mut tables = self.tables.lock();
             for ino in &inodes {

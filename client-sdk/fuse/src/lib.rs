@@ -8,9 +8,11 @@
 //! | `filesystem.rs` | the requests of the kernel, and their replies |
 //! | `serve.rs` | the run of one request: its thread, its log, its end by a deadline or a signal |
 //! | `spin.rs` | the wait for the next request of a busy program |
+//! | `read_replies.rs` | the thread that answers a large read |
 //! | `names.rs`, `directory.rs`, `attributes.rs`, `data.rs`, `locks.rs`, `space.rs` | the work of the requests |
 //! | `snapshots.rs`, `snapshot_nodes.rs` | the requests below `.snapshots`; the inodes there that the kernel has (R107) |
 //! | `snapshot_locks.rs`, `frame.rs` | locks there; the directory around the snapshot of a backup |
+//! | `snapshot_watch.rs`, `unopened.rs` | the end of a mounted snapshot; its reads without an open (R135) |
 //! | `share.rs` | copy_file_range(2) without a copy (R109) |
 //! | `appends.rs`, `write_call.rs` | appends that the kernel splits or does not mark; the system call behind them (R90) |
 //! | `call.rs`, `caller.rs` | the user of a request; its process, as `/proc` describes it |
@@ -56,6 +58,7 @@ mod name_table;
 mod names;
 mod options;
 mod pages;
+mod read_replies;
 mod readers;
 mod removers;
 mod serve;
@@ -63,10 +66,12 @@ mod share;
 mod shrink;
 mod snapshot_locks;
 mod snapshot_nodes;
+mod snapshot_watch;
 mod snapshots;
 mod space;
 mod space_log;
 mod spin;
+mod unopened;
 mod write_call;
 
 pub use mount::{Mount, MountError};

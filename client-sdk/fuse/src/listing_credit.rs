@@ -1,6 +1,6 @@
 //! The choice of the listings that also answer the lookups of their files (R43).
 //!
-//! The kernel makes an inode for each such answer. That is half of the work of a program like find(1), which uses none.
+//! The kernel makes an inode for each such answer. A program like find(1) uses none of them.
 //! The mount does not see whether an answer is used. So after many files without a sign of use, small directories come
 //! without answers, until a program asks for a file.
 

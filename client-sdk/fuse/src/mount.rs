@@ -21,6 +21,7 @@ use crate::kernel_cache::KernelCache;
 use crate::mount_point::{Guard, MountPoint};
 use crate::mount_table::SUBTYPE;
 use crate::mounted::{Mounted, Observer};
+use crate::name_table::NameTable;
 use crate::options::MountOptions;
 use crate::snapshot_nodes::Node;
 use crate::snapshots::lasting_number;
@@ -81,6 +82,8 @@ pub enum MountError {
 
 /// Longest wait for the changed pages of mappings, before a mount that is in use ends.
 const PAGES_TIMEOUT: Duration = Duration::from_secs(10);
+const UNWRITTEN_PAGES: &str = "the kernel has not written the pages of open files in time, so changes through mmap(2) may be \
+                               lost: check these files, and end their programs before the next unmount";
 /// Time between two checks whether a copy of an unmounted snapshot has open files.
 const OPEN_FILES_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -138,7 +141,8 @@ impl Mount {
         let frame = options.frame.clone();
         let top = if shows_one_snapshot { lasting_number(&root, frame.is_some()) } else { root.ino() };
         let kernel_root = if frame.is_some() { FRAME_DIR } else { top };
-        let kernel = Arc::new(KernelCache::new(kernel_root, (options.cache.bytes / 32 * 3) as usize));
+        let names = NameTable::new((options.cache.bytes / 32 * 3) as usize, options.is_private);
+        let kernel = Arc::new(KernelCache::new(kernel_root, names));
         let connection = ReconnectingCache::start(client, builder, cache, Some(Arc::clone(&kernel) as _)).await?;
         let [max, default] =
             REQUEST_TIMEOUT_FILES.map(|file| request_deadline(std::fs::read_to_string(file).ok().as_deref()));
@@ -185,24 +189,27 @@ impl Mount {
         let ended = tokio::spawn(async move {
             let names = tokio::spawn(Arc::clone(&kernel).watch_names());
             let pages = tokio::spawn(Arc::clone(&kernel).watch_pages(connection.clone()));
+            let snapshot = crate::snapshot_watch::start(&mounted);
             let metrics = tokio::spawn(serve_metrics(http, mounted));
             let served = tokio::select! {
                 biased;
                 served = tokio::task::spawn_blocking(move || session.run()) => joined(served),
                 // A copy of the mount in another namespace would keep the session alive.
                 () = abandoned.notified() => {
-                    let _ = tokio::time::timeout(PAGES_TIMEOUT, kernel.write_pages()).await;
+                    let written = tokio::time::timeout(PAGES_TIMEOUT, Arc::clone(&kernel).write_pages()).await;
                     aborted.abort().await;
-                    Ok(())
+                    written.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, UNWRITTEN_PAGES))
                 }
                 () = left.notified() => {
-                    let _ = tokio::time::timeout(PAGES_TIMEOUT, kernel.write_pages()).await;
+                    // After a timeout, the caller would take a tree without these pages as whole.
+                    Arc::clone(&kernel).write_pages().await;
                     Ok(())
                 }
             };
-            names.abort();
-            pages.abort();
-            metrics.abort();
+            for task in [names, pages, metrics].into_iter().chain(snapshot) {
+                task.abort();
+            }
+            kernel.note_end();
             connection.close().await.map_err(Error::into_io_with_message).and(served)
         });
         Ok(Self { point, mounted: state, stop_wait: options.stop_wait, guard_problem, abandon, leave, ended })
@@ -317,6 +324,7 @@ fn session_builder(mons: &str, source: &Path, place: &Path, options: &MountOptio
         .description(format!("mount of {} on {}", source.display(), place.display()))
         .mounted_path(source)
         .reduced_map(true)
+        .data_threads(options.data_threads())
         .deadline(UNLIMITED)
         .connect_limit(CONNECT_LIMIT);
     options.credential.iter().fold(builder, ClientBuilder::credential)

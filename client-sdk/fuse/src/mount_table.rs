@@ -14,6 +14,8 @@ pub(crate) const SUBTYPE: &str = "pando";
 /// Extended attributes of a mount point that the mount answers itself: `MONS:PATH`, and `ro` or `rw` for its user.
 pub(crate) const SOURCE_ATTRIBUTE: &str = "pando.mount.source";
 pub(crate) const RIGHT_ATTRIBUTE: &str = "pando.mount.right";
+/// Only the mount of a snapshot has this one. For this kind of name, the kernel checks no permission, so no rank is needed.
+pub(crate) const SNAPSHOT_ATTRIBUTE: &str = "system.pando.snapshot";
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 
 /// A mounted file system.
@@ -127,6 +129,10 @@ impl MountEntry {
         flags.set(MountFlags::NOSUID, options.no_suid);
         flags.set(MountFlags::NODEV, options.no_dev);
         flags.set(MountFlags::NOEXEC, options.no_exec);
+        // R107, R135: only these flags keep a snapshot from giving more rights, and its pages from changes.
+        if attribute(dir, SNAPSHOT_ATTRIBUTE).is_some() {
+            flags |= MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
+        }
         Ok(mount_remount(dir, flags, "")?)
     }
 }

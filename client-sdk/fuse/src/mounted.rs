@@ -12,7 +12,7 @@ use bytes::Bytes;
 use fuser::{FileAttr, RequestId};
 use futures_util::future::BoxFuture;
 use lru::LruCache;
-use pando_client::{ReconnectingCache, SnapshotPath};
+use pando_client::{ReconnectingCache, SnapshotCache, SnapshotFile, SnapshotPath};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -26,11 +26,12 @@ use crate::listing_credit::ListingCredit;
 use crate::lock_table::LockTable;
 use crate::metrics::MountMetrics;
 use crate::options::MountOptions;
+use crate::read_replies::ReadReplies;
 use crate::removers::Removers;
 use crate::snapshot_locks::SnapshotLocks;
 use crate::snapshot_nodes::SnapshotNodes;
-use crate::snapshots::SnapshotFile;
 use crate::spin::Spinner;
+use crate::unopened::Unopened;
 
 /// Number of inodes whose attributes the mount keeps for the time after their removal.
 const MAX_LAST_ATTRIBUTES: NonZeroUsize = NonZeroUsize::new(8192).unwrap();
@@ -72,9 +73,13 @@ pub struct Mounted {
     pub snapshot_locks: SnapshotLocks,
     /// The threads that search a directory for the name of its `.snapshots`, each with the numbers of both.
     pub reconnecting: Mutex<LruCache<u32, (u64, u64)>>,
-    pub snapshot_files: Handles<SnapshotFile>,
+    pub snapshot_files: Handles<Mutex<Arc<SnapshotFile>>>,
+    /// Only a mount of one snapshot enables this cache.
+    pub snapshot_cache: Arc<SnapshotCache>,
+    pub unopened: Unopened,
     pub locks: LockTable,
     pub processes: Processes,
+    pub read_replies: ReadReplies,
     pub removers: Removers,
     pub recent_pages: RecentPages,
     pub listing_credit: ListingCredit,
@@ -113,6 +118,9 @@ impl Mounted {
             has_acls: connection.last_cache().client().map().allows_acls(),
             metrics: options.http.as_ref().map(|_| Arc::new(MountMetrics::new())),
             snapshot_nodes: SnapshotNodes::new((options.cache.bytes / CACHE_BYTES_PER_HANDLE) as usize),
+            read_replies: ReadReplies::new(options.data_threads()),
+            snapshot_cache: SnapshotCache::new(&connection.last_cache()),
+            unopened: Unopened::new(),
             options,
             source,
             place,

@@ -22,6 +22,8 @@ pub struct MountOptions {
     pub no_dev: bool,
     /// Always sleep between two requests of the kernel. That saves CPU time, and slows a single busy program down.
     pub no_spin: bool,
+    /// The number of threads for large data, instead of the default.
+    pub data_threads: Option<usize>,
     /// Users whose numbers differ between this machine and the cluster.
     pub uids: IdMap,
     /// Groups whose numbers differ between this machine and the cluster.
@@ -54,6 +56,8 @@ pub struct MountOptions {
     pub reader: Option<(u32, u32)>,
     /// The time after which the log names a call that waits, instead of a second.
     pub slow_time: Option<Duration>,
+    /// No other mount is meant to change the tree, so the kernel keeps names longer. Such changes still show at once (R43).
+    pub is_private: bool,
 }
 
 /// A directory that has the mounted one as an entry. Programs that stay on one file system thus find both its entries.
@@ -66,6 +70,10 @@ pub struct Frame {
 }
 
 impl MountOptions {
+    pub(crate) fn data_threads(&self) -> usize {
+        self.data_threads.unwrap_or(pando_rpc::DataThreads::DEFAULT_COUNT)
+    }
+
     /// Returns true if users or groups have other numbers in the cluster.
     pub fn maps_ids(&self) -> bool {
         !self.uids.0.is_empty() || !self.gids.0.is_empty()

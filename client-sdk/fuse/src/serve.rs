@@ -33,6 +33,8 @@ pub struct Target<'t> {
     pub locked: &'t [INodeNo],
     /// The request is a read or a write with O_DIRECT.
     pub is_direct: bool,
+    /// The request carries so much data that a spin for the next one would only waste CPU time.
+    pub is_large: bool,
 }
 
 /// Runs a request.
@@ -48,7 +50,9 @@ pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
 ) {
     let began = Instant::now();
     begin(mount, request, target, began, work, reply);
-    if let Some(spinner) = mount.spinner.get() {
+    if let Some(spinner) = mount.spinner.get()
+        && !target.is_large
+    {
         spinner.await_request(began);
     }
 }
@@ -56,11 +60,14 @@ pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
 fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     mount: &Arc<Mounted>,
     request: &Request,
-    Target { operation, ino, locked, is_direct }: Target<'_>,
+    Target { operation, ino, locked, is_direct, .. }: Target<'_>,
     began: Instant,
     work: impl FnOnce(Call) -> F,
     reply: impl FnOnce(Result<T>) + Send + 'static,
 ) {
+    if mount.kernel.is_ending() {
+        return reply(Err(Errno::ENOTCONN));
+    }
     let id = request.request_id();
     let pid = request.pid();
     let ino = mount.kernel.to_cluster(ino);

@@ -58,6 +58,17 @@ impl SnapshotNodes {
         tables.forgotten.put(ino, node);
     }
 
+    /// Returns true if mere listings should add no further inodes. Only the kernel can free them.
+    pub fn is_crowded(&self) -> bool {
+        let tables = self.0.lock();
+        tables.known.len() > 2 * tables.max_forgotten
+    }
+
+    /// Returns the inodes that the kernel has.
+    pub fn known(&self) -> Vec<u64> {
+        self.0.lock().known.keys().copied().collect()
+    }
+
     pub fn last_path(&self) -> Option<SnapshotPath> {
         self.0.lock().last_path.clone()
     }

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fuser::{Errno, FileAttr, FileHandle, FopenFlags, OpenFlags};
-use pando_client::{Cache, Client, File, FileKind, Metadata, SnapshotPath};
+use fuser::{Errno, FileAttr, FileHandle, FopenFlags, InitFlags, OpenFlags};
+use pando_client::{Cache, Client, FileKind, Metadata, SnapshotFile, SnapshotPath};
 use pando_proto::Ino;
 use tokio::sync::Mutex;
 
@@ -17,13 +17,16 @@ use crate::call::{Call, Rights, is_squashed};
 use crate::convert::{self, errno};
 use crate::data::Opened;
 use crate::frame::FRAMED_ROOT;
-use crate::listing::{Listing, Page};
+use crate::listing::{Listing, MountedDirectory, Page};
 use crate::mounted::Mounted;
 use crate::names::Entry;
 use crate::snapshot_nodes::Node;
+use crate::unopened::{IS_SAFE_FOR_FILES, NO_HANDLE};
 
 /// The time for which the kernel keeps names and attributes. It may show a removed snapshot for so long.
 const KEPT_TIME: Duration = Duration::from_secs(60);
+/// That time while the mount watches its snapshot (R135).
+const WATCHED_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The bits of a mode with which a program runs as its owner, and as its group.
 const SETUID_BIT: u16 = 0o4000;
 const SETGID_BITS: u16 = 0o2010;
@@ -42,9 +45,6 @@ const CHANGES: [&str; 12] = [
     "setxattr",
     "removexattr",
 ];
-
-/// An open file, with the client of its session.
-pub type SnapshotFile = parking_lot::Mutex<Arc<(File, Client)>>;
 
 /// Returns true if a request would change one of its inodes in a snapshot.
 pub fn is_refused(mount: &Mounted, operation: &str, mut inodes: impl Iterator<Item = u64>) -> bool {
@@ -72,6 +72,43 @@ impl Mounted {
         self.shows_one_snapshot() || self.frame.is_some() || Ino(ino).is_in_snapshot()
     }
 
+    /// Returns the time for which the kernel may keep the attributes of a path, and the names in it.
+    fn kept_time(&self, path: &SnapshotPath) -> Duration {
+        if path.lists_snapshots() {
+            Duration::ZERO
+        } else if self.snapshot_cache.is_enabled() {
+            WATCHED_TIME
+        } else {
+            KEPT_TIME
+        }
+    }
+
+    /// Returns true if the cluster may refuse a read that the kernel has allowed (R75).
+    fn checks_readers(&self) -> bool {
+        self.options.reader.is_some() || is_squashed(&self.connection.last_cache())
+    }
+
+    /// Fails with ENOSYS if the kernel should send no further opens of the kind that this capability names (R135). A backup
+    /// has a frame, and counts its open files.
+    fn stop_opens(&self, capability: InitFlags) -> Result<()> {
+        if self.shows_one_snapshot() && self.frame.is_none() && !self.checks_readers() && self.kernel.offers(capability)
+        {
+            self.unopened.is_in_use.store(true, Ordering::Relaxed);
+            return Err(Errno::ENOSYS);
+        }
+        Ok(())
+    }
+
+    /// Returns true if a squash has begun after the kernel has stopped its opens. Only these could enforce it (R75).
+    pub fn lacks_opens(&self) -> bool {
+        self.unopened.is_in_use.load(Ordering::Relaxed) && self.checks_readers()
+    }
+
+    /// Returns true if each use of an inode needs a lookup. Its node has one path, which not each user may walk.
+    fn needs_own_lookups(&self, found: &Metadata) -> bool {
+        !found.is_dir() && found.as_proto().nlink > 1 && self.checks_readers()
+    }
+
     fn number_in_snapshot(&self, found: &Metadata) -> u64 {
         if self.shows_one_snapshot() { lasting_number(found, self.frame.is_some()) } else { found.ino() }
     }
@@ -94,12 +131,16 @@ impl Call {
         if let Some(observer) = self.mount.observer.get().filter(|_| self.mount.processes.shows(self.pid)) {
             observer(self.pid).await;
         }
-        Ok((path, self.reading_client().await))
+        let client = self.reading_client().await;
+        if self.mount.lacks_opens() { Err(Errno::EACCES) } else { Ok((path, client)) }
     }
 
     async fn reading_client(&self) -> Client {
-        let cache = self.mount.connection.cache().await;
-        let reader = self.reader(&cache);
+        self.reading_client_of(&self.mount.connection.cache().await)
+    }
+
+    fn reading_client_of(&self, cache: &Cache) -> Client {
+        let reader = self.reader(cache);
         cache.client().as_user(reader.uid, reader.gid, reader.groups)
     }
 
@@ -109,7 +150,9 @@ impl Call {
         if matches!(found.kind(), FileKind::CharDevice | FileKind::BlockDevice) && !self.mount.options.no_dev {
             attributes.perm = 0;
         }
-        (attributes, if path.lists_snapshots() { Duration::ZERO } else { KEPT_TIME })
+        // A mount that was killed takes nothing back. So each path into it needs a request from time to time.
+        let longest = if attributes.ino == fuser::INodeNo::ROOT { KEPT_TIME } else { WATCHED_TIME };
+        (attributes, self.mount.kept_time(path).min(longest))
     }
 
     fn snapshot_entry(&self, found: Option<(Metadata, SnapshotPath)>, name_timeout: Duration) -> Entry {
@@ -119,6 +162,7 @@ impl Call {
         let ino = self.mount.number_in_snapshot(&found);
         let (attributes, attribute_timeout) = self.attributes_at(ino, &path, &found);
         self.mount.snapshot_nodes.add(ino, Node { path, parent: self.ino });
+        let name_timeout = if self.mount.needs_own_lookups(&found) { Duration::ZERO } else { name_timeout };
         Entry { attributes, attribute_timeout, name_timeout }
     }
 
@@ -136,10 +180,26 @@ impl Call {
             (_, Some(frame)) => self.at(frame.find(name).ok_or(Errno::ENOENT)?).entry_by_number().await,
             (_, None) => {
                 let (dir, client) = self.place().await?;
-                let found = dir.find(&client, name).await.map_err(errno)?;
-                Ok(self.snapshot_entry(found, if dir.lists_snapshots() { Duration::ZERO } else { KEPT_TIME }))
+                let found = self.mount.snapshot_cache.find(&client, &dir, name).await.map_err(errno)?;
+                Ok(self.snapshot_entry(found, self.mount.kept_time(&dir)))
             }
         }
+    }
+
+    /// Returns the function that answers the lookups of a listing, if the cache can. The kernel has to get each answer.
+    pub fn lookups_in_snapshot(&self, cache: &Cache) -> Option<impl Fn(&[u8]) -> Option<Entry>> {
+        if !self.mount.shows_one_snapshot() || self.mount.snapshot_nodes.is_crowded() {
+            return None;
+        }
+        let dir = self.node().ok()?.path;
+        let client = self.reading_client_of(cache);
+        Some(move |name: &[u8]| {
+            let found = self.mount.snapshot_cache.find_cached(&client, &dir, name)?;
+            if self.mount.needs_own_lookups(&found.0) {
+                return None;
+            }
+            Some(self.snapshot_entry(Some(found), self.mount.kept_time(&dir)))
+        })
     }
 
     /// Answers a lookup that leads to the inode of the request.
@@ -184,7 +244,7 @@ impl Call {
             return Ok((self.attributes_in_frame(frame), KEPT_TIME));
         }
         let (path, client) = self.place().await?;
-        let found = path.metadata(&client).await.map_err(errno)?;
+        let found = self.mount.snapshot_cache.metadata(&client, &path).await.map_err(errno)?;
         // The path of an inode in one snapshot leads to no other inode.
         if self.mount.shows_one_snapshot() || found.ino() == self.ino {
             Ok(self.attributes_at(self.ino, &path, &found))
@@ -193,18 +253,29 @@ impl Call {
         }
     }
 
-    pub async fn opendir_in_snapshot(&self, cache: &Cache, mask: u32) -> Result<Opened> {
+    pub async fn opendir_in_snapshot(&self, mask: u32) -> Result<Opened> {
+        self.mount.stop_opens(InitFlags::FUSE_NO_OPENDIR_SUPPORT)?;
         let mut parent = 0;
         if self.frame().is_none() {
             let (path, client) = self.place().await?;
-            // R75: the kernel lets root pass.
-            if is_squashed(cache) || self.mount.options.reader.is_some() {
+            // R75: the kernel lets root pass. The first page proves the permission too, and the listing needs it anyway.
+            let cache = &self.mount.snapshot_cache;
+            if self.mount.checks_readers() && cache.is_enabled() {
+                cache.read_dir(&client, &path, &[]).await.map_err(errno)?;
+            } else if self.mount.checks_readers() {
                 path.access(&client, mask).await.map_err(errno)?;
             }
             parent = self.node()?.parent;
         }
         let handle = self.mount.directories.add(Mutex::new(Listing::new(false, false, parent)));
         Ok(Opened { handle, flags: FopenFlags::empty() })
+    }
+
+    /// Returns the listing of a directory that the kernel reads without an open.
+    pub fn unopened_directory(&self) -> Result<Arc<MountedDirectory>> {
+        let parent = self.node()?.parent;
+        let new = || Arc::new(Mutex::new(Listing::new(false, false, parent)));
+        Ok(Arc::clone(self.mount.unopened.directories.lock().get_or_insert((self.ino, self.pid), new)))
     }
 
     /// Returns the entries after a name, and whether they are the last ones. A removed snapshot does not look empty.
@@ -214,7 +285,7 @@ impl Call {
         }
         let (path, client) = self.place().await?;
         let page = if self.mount.shows_one_snapshot() {
-            path.read_dir_with_metadata(&client, after).await
+            self.mount.snapshot_cache.read_dir(&client, &path, after).await
         } else {
             path.read_dir(&client, after).await
         };
@@ -230,11 +301,14 @@ impl Call {
         if convert::writes(flags) {
             return Err(Errno::EROFS);
         }
+        if *IS_SAFE_FOR_FILES {
+            self.mount.stop_opens(InitFlags::FUSE_NO_OPEN_SUPPORT)?;
+        }
         let mut answer = FopenFlags::FOPEN_KEEP_CACHE;
         // A close ends locks. On a mount of one snapshot, the kernel keeps these itself.
         answer.set(FopenFlags::FOPEN_NOFLUSH, self.mount.shows_one_snapshot());
         if self.frame().is_some() {
-            return Ok(Opened { handle: FileHandle(0), flags: answer });
+            return Ok(Opened { handle: NO_HANDLE, flags: answer });
         }
         if convert::executes(flags) && !self.mount.options.no_suid && self.would_gain_rights().await? {
             return Err(Errno::EACCES);
@@ -266,19 +340,30 @@ impl Call {
         if let Some(frame) = self.frame() {
             return Ok(frame.read(offset, size));
         }
-        self.file_in_snapshot(handle).await?.0.read_at(offset, size as usize).await.map_err(errno)
+        let unopened = &self.mount.unopened;
+        let file = match unopened.take_file(self.ino, self.pid, offset) {
+            Some(file) => file,
+            None => self.file_in_snapshot(handle).await?,
+        };
+        if handle == NO_HANDLE {
+            unopened.keep_file(self.ino, self.pid, offset + u64::from(size), &file);
+        }
+        file.read_at(offset, size as usize).await.map_err(errno)
     }
 
-    async fn open_kept(&self) -> Result<Arc<(File, Client)>> {
+    async fn open_kept(&self) -> Result<Arc<SnapshotFile>> {
         let (path, client) = self.place().await?;
-        Ok(Arc::new((path.open(&client).await.map_err(errno)?, client)))
+        Ok(Arc::new(self.mount.snapshot_cache.open(&client, &path).await.map_err(errno)?))
     }
 
     /// Returns an open file. A new session of the mount opens it again.
-    pub async fn file_in_snapshot(&self, handle: FileHandle) -> Result<Arc<(File, Client)>> {
+    pub async fn file_in_snapshot(&self, handle: FileHandle) -> Result<Arc<SnapshotFile>> {
+        if handle == NO_HANDLE {
+            return self.open_kept().await;
+        }
         let open = self.mount.snapshot_files.get(handle).ok_or(Errno::EBADF)?;
         let present = Arc::clone(&open.lock());
-        if !present.1.is_ended() {
+        if !present.client().is_ended() {
             return Ok(present);
         }
         self.open_kept().await.inspect(|reopened| *open.lock() = Arc::clone(reopened))

@@ -23,7 +23,7 @@ const WRITE_OVERHEAD_BYTES: usize = 64;
 pub(super) struct Write<'d> {
     pub subtree: SubtreeId,
     pub offset: u64,
-    pub data: &'d [u8],
+    pub data: &'d Bytes,
     /// The size of the file after the write.
     pub size: u64,
     /// The file has no stored content.
@@ -170,7 +170,7 @@ impl WriteBuffers {
         file.subtree = write.subtree;
         file.size = write.size;
         file.modified = write.modified;
-        file.buffer.write(write.offset, write.data);
+        file.buffer.write_shared(write.offset, write.data);
         let bytes = write.data.len() + WRITE_OVERHEAD_BYTES;
         file.buffer_bytes += bytes;
         self.bytes += bytes;
@@ -276,7 +276,15 @@ mod tests {
         let size = buffers.size_of(FILE).unwrap_or(0).max(offset + data.len() as u64);
         buffers.write(
             FILE,
-            &Write { subtree: SUBTREE, offset, data, size, is_empty: true, at: Duration::ZERO, modified: 9 },
+            &Write {
+                subtree: SUBTREE,
+                offset,
+                data: &data.to_vec().into(),
+                size,
+                is_empty: true,
+                at: Duration::ZERO,
+                modified: 9,
+            },
         );
     }
 

@@ -5,9 +5,41 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+/// A write of this size is worth a request of its own.
+const MIN_SHARED_BYTES: usize = 1 << 20;
+/// An OSD has to read a page of which a request writes only a part.
+const PAGE_BYTES: u64 = 4096;
+
+/// The bytes of one range.
+enum Extent {
+    Copied(Vec<u8>),
+    /// The data of one large write, as its caller has passed them.
+    Shared(Bytes),
+}
+
+impl std::ops::Deref for Extent {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Copied(bytes) => bytes,
+            Self::Shared(bytes) => bytes,
+        }
+    }
+}
+
+impl Extent {
+    fn convert<T: From<Vec<u8>> + From<Bytes>>(self) -> T {
+        match self {
+            Self::Copied(bytes) => bytes.into(),
+            Self::Shared(bytes) => bytes.into(),
+        }
+    }
+}
+
 /// Ranges that do not overlap, by their offsets.
 #[derive(Default)]
-pub(super) struct Extents(BTreeMap<u64, Vec<u8>>);
+pub(super) struct Extents(BTreeMap<u64, Extent>);
 
 impl Extents {
     pub fn is_empty(&self) -> bool {
@@ -19,7 +51,7 @@ impl Extents {
         let before =
             self.0.range(..=offset).next_back().filter(|(start, bytes)| **start + bytes.len() as u64 >= offset);
         let start = before.map_or(offset, |(start, _)| *start);
-        let mut bytes = self.0.remove(&start).unwrap_or_default();
+        let mut bytes: Vec<u8> = self.0.remove(&start).map(Extent::convert).unwrap_or_default();
         // The data overwrite the bytes that the range has from `offset` on, and the rest is appended.
         let at = (offset - start) as usize;
         let overlap = data.len().min(bytes.len() - at);
@@ -27,11 +59,26 @@ impl Extents {
         bytes.extend_from_slice(&data[overlap..]);
         let end = start + bytes.len() as u64;
         // Later ranges that the data reach are absorbed. Only their bytes beyond the end remain.
-        while let Some(later) = self.0.range(start..end).next().map(|(later, _)| *later) {
-            let replaced = self.0.remove(&later).unwrap_or_default();
+        while let Some(later) = self.0.range(start..end).next().map(|(later, _)| *later)
+            && let Some(replaced) = self.0.remove(&later)
+        {
             bytes.extend_from_slice(replaced.get((end - later) as usize..).unwrap_or_default());
         }
-        self.0.insert(start, bytes);
+        self.0.insert(start, Extent::Copied(bytes));
+    }
+
+    /// Stores data like [`write`](Self::write). Large data of whole pages are not copied, unless they replace others.
+    pub fn write_shared(&mut self, offset: u64, data: &Bytes) {
+        let end = offset + data.len() as u64;
+        let is_worthwhile =
+            data.len() >= MIN_SHARED_BYTES && [offset, end].iter().all(|at| at.is_multiple_of(PAGE_BYTES));
+        if is_worthwhile
+            && self.0.range(..end).next_back().is_none_or(|(start, bytes)| start + bytes.len() as u64 <= offset)
+        {
+            self.0.insert(offset, Extent::Shared(data.clone()));
+        } else {
+            self.write(offset, data);
+        }
     }
 
     /// Returns copies of the parts that lie in a range.
@@ -44,7 +91,7 @@ impl Extents {
 
     /// Returns all ranges in order.
     pub fn into_parts(self) -> Vec<(u64, Bytes)> {
-        self.0.into_iter().map(|(start, bytes)| (start, bytes.into())).collect()
+        self.0.into_iter().map(|(start, bytes)| (start, bytes.convert())).collect()
     }
 }
 
@@ -77,6 +124,23 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_large_write_is_copied_only_if_it_meets_another_one() {
+        const HALF: usize = MIN_SHARED_BYTES / 2;
+        let data = [1, 2].map(|value| Bytes::from(vec![value; 2 * HALF]));
+        for second in 0..5 {
+            let mut extents = Extents::default();
+            let mut array = vec![0; 6 * HALF];
+            for (at, data) in [2 * HALF, second * HALF].into_iter().zip(&data) {
+                array[at..][..data.len()].copy_from_slice(data);
+                extents.write_shared(at as u64, data);
+            }
+            let parts = extents.into_parts();
+            assert!(overlay(0..array.len() as u64, Bytes::new(), &parts) == array, "{second}");
+            assert_eq!(parts.iter().any(|(_, part)| part.as_ptr() == data[1].as_ptr()), second % 4 == 0);
+        }
+    }
 
     proptest! {
         #[test]

@@ -12,6 +12,7 @@
 //! | `recall.rs` | the tasks that answer recalls, and end turns |
 //! | `write_back.rs`, `sync.rs` | the task that writes data to objects; calls wait until changes are durable |
 //! | `read_ahead.rs` | the data that are fetched ahead for an open file |
+//! | `snapshot.rs` | [`SnapshotCache`]: reads in a snapshot, which need no leases |
 //! | `scratch.rs` | the writes to open files that have no name |
 //! | `handle.rs`, `io.rs` | [`Cache`] itself: the lock around the state, and the execution of effects |
 //!
@@ -21,7 +22,7 @@
 //! |---|---|
 //! | `state.rs`, `state/` | `CacheState`: all parts together, and the steps that change them |
 //! | `leases.rs`, `losses.rs`, `stream.rs`, `tokens.rs`, `walks.rs`, `effects.rs`, `buffers.rs`, `log.rs` | the parts of the state |
-//! | `types.rs`, `extents.rs`, `prefetch.rs`, `running_recall.rs`, `space.rs`, `window.rs` | plain data |
+//! | `types.rs`, `extents.rs`, `prefetch.rs`, `running_recall.rs`, `snapshot_pages.rs`, `space.rs`, `suffixes.rs`, `window.rs` | plain data |
 
 mod attach;
 mod buffers;
@@ -44,10 +45,13 @@ mod recall;
 mod running_recall;
 mod scratch;
 mod sharing;
+mod snapshot;
+mod snapshot_pages;
 mod space;
 pub use sharing::Loan;
 mod state;
 mod stream;
+mod suffixes;
 mod sync;
 mod tokens;
 mod types;
@@ -58,4 +62,5 @@ mod write_back;
 pub use self::file::CachedFile;
 pub use self::handle::Cache;
 pub use self::inode::Inode;
+pub use self::snapshot::{SnapshotCache, SnapshotFile};
 pub use self::types::{CacheContents, CacheOptions, Coverage, Covered, OuterCache};

@@ -6,11 +6,11 @@ use pando_mds_core::leases::MAX_MORE_BODY_BYTES;
 use pando_proto::Ino;
 
 /// Each byte that a call uses earns credit for so many further ones.
-const HIT_FACTOR: usize = 2;
+pub(super) const HIT_FACTOR: usize = 2;
 /// While the boost lasts, it adds so many. So a short walk reaches its full speed before it ends.
 const BOOST_FACTOR: usize = 6;
 /// Time after which the trial and the boost begin anew.
-const REFILL_TIME: Duration = Duration::from_secs(30);
+pub(super) const REFILL_TIME: Duration = Duration::from_secs(30);
 /// Bounds of the answers that one round of guesses expects, in bytes.
 const MIN_ROUND_BYTES: usize = MAX_MORE_BODY_BYTES;
 const MAX_ROUND_BYTES: usize = 8 << 20;
@@ -153,6 +153,8 @@ pub(super) struct DirectoryUse {
     pub last_missed_body: Option<Ino>,
     /// The number of bodies that calls have missed.
     pub body_misses: u32,
+    /// The number of single names that calls have missed since the last guess of a page.
+    pub name_misses: u8,
 }
 
 #[cfg(test)]

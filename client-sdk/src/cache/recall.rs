@@ -16,7 +16,7 @@ impl Cache {
     /// Ends the answers in the outer cache that the leases on these directories have covered (R43).
     pub(super) async fn invalidate_dirs(&self, dirs: &[Ino]) {
         if !dirs.is_empty() {
-            let inodes = self.lock().inodes_in(dirs).map(|ino| ino.0).collect();
+            let inodes = self.lock().shown_inodes_in(dirs);
             self.invalidate(dirs.iter().map(|dir| dir.0).collect(), inodes).await;
         }
     }

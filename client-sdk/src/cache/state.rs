@@ -219,6 +219,12 @@ impl CacheState {
         dirs.iter().flat_map(|dir| self.copy.covered_by(*dir))
     }
 
+    /// Returns these inodes without those of guessed leases that no call has used. No answer has shown them.
+    pub fn shown_inodes_in(&self, dirs: &[Ino]) -> Vec<u64> {
+        let is_used = |dir: &Ino| self.leases.get(*dir).is_none_or(|it| it.usage.is_used || !it.usage.is_guessed);
+        self.inodes_in(&Vec::from_iter(dirs.iter().copied().filter(is_used))).map(|ino| ino.0).collect()
+    }
+
     pub fn now(&self) -> Duration {
         self.clock.boottime()
     }

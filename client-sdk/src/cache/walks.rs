@@ -8,6 +8,7 @@ use lru::LruCache;
 use pando_proto::{Ino, SubtreeId};
 
 use super::prefetch::Credit;
+use super::suffixes::{Suffix, Suffixes};
 
 /// Largest credit for bodies, in bytes. That for names and inodes is a quarter of it.
 const MAX_CREDIT_BYTES: usize = 16 << 20;
@@ -71,6 +72,7 @@ pub(super) struct Walks {
     /// The credit for names and inodes.
     pub names: Credit,
     pub bodies: Credit,
+    pub suffixes: Suffixes,
     /// The steps to take, the most urgent one first.
     pub steps: VecDeque<Step>,
     /// The directories that were used last, each with the time.
@@ -92,6 +94,7 @@ impl Walks {
         Self {
             names: Credit::new(limit / 4),
             bodies: Credit::new(limit),
+            suffixes: Suffixes::new(limit),
             steps: VecDeque::new(),
             visits: LruCache::new(MAX_VISITS),
             unread_bodies: LruCache::new(MAX_UNREAD_BODIES),
@@ -128,9 +131,10 @@ impl Walks {
         self.body_misses.1
     }
 
-    pub fn note_guessed_body(&mut self, ino: Ino, size: usize, now: Duration) {
+    pub fn note_guessed_body(&mut self, ino: Ino, suffix: Suffix, size: usize, now: Duration) {
         let cost = cost_of_body(size);
         self.bodies.spend(cost);
+        self.suffixes.count_guess(suffix, cost);
         self.unread_cost += cost;
         if let Some((_, (replaced, _))) = self.unread_bodies.push(ino, (cost, now)) {
             self.unread_cost -= replaced;
@@ -138,9 +142,10 @@ impl Walks {
     }
 
     /// Counts a read of a body. Only the first read of a guessed body earns credit.
-    pub fn note_read_body(&mut self, ino: Ino) {
+    pub fn note_read_body(&mut self, ino: Ino, name: &[u8]) {
         if let Some(cost) = self.take_unread(ino) {
             self.bodies.count_hit(cost);
+            self.suffixes.count_hit(Suffix::of(name), cost);
         }
     }
 
@@ -185,7 +190,8 @@ mod tests {
     #[test]
     fn r69_unread_bodies_leave_no_room_until_they_are_read_missed_or_old() {
         let mut walks = Walks::new(LIMIT);
-        let guess = |walks: &mut Walks, ino| walks.note_guessed_body(Ino(ino), LIMIT / 2, Duration::ZERO);
+        let guess =
+            |walks: &mut Walks, ino| walks.note_guessed_body(Ino(ino), Suffix::default(), LIMIT / 2, Duration::ZERO);
         for ino in [1, 1, 2] {
             assert!(walks.has_room_ahead(Duration::ZERO));
             guess(&mut walks, ino);
@@ -194,9 +200,9 @@ mod tests {
 
         walks.bodies.add(LIMIT);
         walks.note_missed_body(Ino(9), Ino(1));
-        walks.note_read_body(Ino(1));
+        walks.note_read_body(Ino(1), b"a");
         assert_eq!(walks.bodies.available(), 0, "an evicted guess is no hit");
-        walks.note_read_body(Ino(2));
+        walks.note_read_body(Ino(2), b"b");
         assert_eq!(walks.bodies.available(), LIMIT);
         assert!(walks.has_room_ahead(Duration::ZERO));
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
-use pando_proto::mds::{OpenResponse, ReadFileRequest, Target};
+use pando_proto::mds::{DataHome, DirEntry, OpenResponse, ReadFileRequest, Target};
 use pando_proto::{Errno, SubtreeId};
 
 use super::data::{OpenFile, Opening};
@@ -68,6 +68,21 @@ impl OpenFile {
         let mut file = Self::new(client.clone(), &Opening::default(), path.original().clone(), &opened)?;
         file.in_snapshot = Some(Box::new(InSnapshot { path: lasting, body }));
         Ok((file, subtree))
+    }
+
+    /// Opens a file of a snapshot without a request, if its entry in a listing suffices. Only a user who may read the file
+    /// gets its placement there.
+    pub(crate) fn from_listing(client: &Client, path: Checked, entry: DirEntry) -> Option<Self> {
+        let size = entry.attr?.size;
+        let body = match (entry.placement?.home(), entry.body.unwrap_or_default()) {
+            (DataHome::Objects, _) => None,
+            (DataHome::Inline, body) if body.len() as u64 == size => Some(body),
+            _ => return None,
+        };
+        let opened = OpenResponse { attr: entry.attr, placement: entry.placement, ..OpenResponse::default() };
+        let mut file = Self::new(client.clone(), &Opening::default(), path.original().clone(), &opened).ok()?;
+        file.in_snapshot = Some(Box::new(InSnapshot { path, body: Ok(body) }));
+        Some(file)
     }
 
     /// Returns the target by which requests name the open inode.

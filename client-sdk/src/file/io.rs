@@ -59,6 +59,11 @@ enum Seek {
 }
 
 impl File {
+    /// Returns true if the data were in objects at the last answer.
+    pub(crate) fn is_in_objects(&self) -> bool {
+        self.open.snapshot().0.home() == pando_proto::mds::DataHome::Objects
+    }
+
     pub(crate) fn new(open: OpenFile, append: bool) -> Self {
         Self {
             open: Arc::new(open),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_proto::Errno;
-use pando_proto::mds::{ReaddirRequest, ReadlinkRequest};
+use pando_proto::mds::{ReaddirRequest, ReaddirResponse, ReadlinkRequest};
 use pando_proto::snapshots::DIRECTORY;
 
 use crate::client::call;
@@ -42,7 +42,20 @@ impl SnapshotPath {
         Self(Arc::new(Step::Start(Box::new(path))))
     }
 
-    pub(super) fn checked(&self) -> Checked {
+    /// Returns the place of an entry of this directory, which is below `.snapshots`.
+    pub(crate) fn entry(&self, name: &[u8]) -> Self {
+        Self(Arc::new(Step::Entry(self.clone(), name.into())))
+    }
+
+    /// Returns the directory and the name, if the path was found by these.
+    pub(crate) fn split(&self) -> Option<(&Self, &[u8])> {
+        match &*self.0 {
+            Step::Start(_) => None,
+            Step::Entry(dir, name) => Some((dir, name)),
+        }
+    }
+
+    pub(crate) fn checked(&self) -> Checked {
         let mut names = Vec::new();
         let mut step = &*self.0;
         let start = loop {
@@ -74,8 +87,7 @@ impl SnapshotPath {
         if !found.is_in_snapshot() {
             return Err(crate::Error::posix(Errno::ESTALE));
         }
-        let entry = || Self(Arc::new(Step::Entry(self.clone(), name.into())));
-        Ok(Some((found, if self.lists_snapshots() { Self::start(lasting) } else { entry() })))
+        Ok(Some((found, if self.lists_snapshots() { Self::start(lasting) } else { self.entry(name) })))
     }
 
     /// Returns the attributes.
@@ -106,18 +118,18 @@ impl SnapshotPath {
     }
 
     async fn read_page(&self, client: &Client, after: &[u8], want_attrs: bool) -> Result<(Vec<DirEntry>, bool)> {
+        let page = self.list(client, after, ReaddirRequest { want_attrs, ..Default::default() }).await?;
+        Ok((page.entries.into_iter().map(DirEntry::from_proto).collect::<Result<_>>()?, page.end))
+    }
+
+    /// Lists this directory after a name, with the further options of `request`.
+    pub(crate) async fn list(&self, client: &Client, after: &[u8], request: ReaddirRequest) -> Result<ReaddirResponse> {
         let path = self.checked();
         let after = Bytes::copy_from_slice(after);
-        let request = ReaddirRequest {
-            caller: client.caller(),
-            target: Some(path.target()),
-            after,
-            want_attrs,
-            ..Default::default()
-        };
-        let page = call!(client, &path, Readdir, request)?;
-        let is_last = page.end || page.entries.is_empty();
-        Ok((page.entries.into_iter().map(DirEntry::from_proto).collect::<Result<_>>()?, is_last))
+        let request = ReaddirRequest { caller: client.caller(), target: Some(path.target()), after, ..request };
+        let mut page = call!(client, &path, Readdir, request)?;
+        page.end |= page.entries.is_empty();
+        Ok(page)
     }
 
     /// Returns the value of an extended attribute.

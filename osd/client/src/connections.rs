@@ -1,7 +1,8 @@
 //! Connections to OSDs: one channel for each address, and at most one stream for records and one for objects.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use pando_cluster_map::{ClusterMap, Feature};
@@ -13,13 +14,18 @@ use pando_proto::osd::{
     record_reply, record_request,
 };
 use pando_proto::{Error, MAX_MESSAGE_BYTES, MAX_STREAMED_BYTES, Reason};
+use pando_rpc::bulk::{self, BulkMessage, DATA_CONNECTION_HEADER};
 use pando_rpc::pipe::{Pipe, PipeReplies, pipe};
 use pando_rpc::{Keepalive, Net, queue};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
+use tonic::metadata::MetadataValue;
+use tonic::service::Interceptor as _;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Request, Status};
 
+use crate::data_connections::DataConnections;
 use crate::object_stream::ObjectStream;
 use crate::retry::{mismatch, osd_error};
 
@@ -28,6 +34,12 @@ pub(crate) const PIPE_CAPACITY: usize = 4096;
 const MAX_FRAME_REQUESTS: usize = 128;
 /// A frame ends when it has this many bytes. A single request is smaller than the rest of the message limit.
 pub(crate) const FRAME_BYTES: usize = 4 << 20;
+/// A smaller read or write costs less than its way to another thread.
+const MIN_THREADED_BYTES: u64 = 256 << 10;
+/// The time for which large calls use the first connection, after one for data has failed.
+const FALLBACK_TIME: Duration = Duration::from_secs(10);
+/// The number of `WriteRequest.data`.
+const WRITE_DATA_FIELD: u32 = 4;
 
 /// Channel to an OSD. Each call names the cluster, because sessions, epochs and inodes mean something else in another
 /// cluster (I10).
@@ -37,9 +49,12 @@ pub(crate) type RecordPipe = Pipe<record_request::Call, record_reply::Result>;
 type PipeSlot = Arc<tokio::sync::Mutex<Option<RecordPipe>>>;
 
 struct Connection {
+    address: String,
     channel: Channel,
     pipe: PipeSlot,
     objects: Arc<ObjectStream>,
+    /// The time at which a connection for data has failed last. The OSD may have no room for further connections.
+    data_failed_at: Mutex<Option<Instant>>,
 }
 
 /// The way to one OSD, for one call about objects.
@@ -48,6 +63,7 @@ pub(crate) struct ObjectLink {
     stamp: ClusterStamp,
     /// All OSDs of the cluster know the stream for objects.
     may_stream: bool,
+    data: Option<Arc<DataConnections>>,
 }
 
 impl ObjectLink {
@@ -74,12 +90,43 @@ impl ObjectLink {
         self.connection.objects.call(call, || self.channel()).await
     }
 
-    pub(crate) async fn write(self, request: WriteRequest) -> Result<WriteResponse, Status> {
+    /// Runs a unary call that carries so many bytes, on a thread for data if that pays (R134).
+    async fn bulk<M: prost::Message + Default + 'static>(
+        &self,
+        method: &'static str,
+        message: BulkMessage,
+        bytes: u64,
+    ) -> Result<M, Status> {
+        let mut request = self.stamp.clone().call(Request::new(()))?.map(|()| message);
+        let has_failed = self.connection.data_failed_at.lock().is_some_and(|at| at.elapsed() < FALLBACK_TIME);
+        if bytes >= MIN_THREADED_BYTES
+            && !has_failed
+            && let Some(data) = &self.data
+            && let Some(seat) = data.threads.seat()
+        {
+            request.metadata_mut().insert(DATA_CONNECTION_HEADER, MetadataValue::from_static("1"));
+            let outcome =
+                data.run(seat, &self.connection.address, |channel| bulk::call(channel, method, request)).await;
+            // R22: only the caller may repeat the call, because it counts the attempts.
+            if outcome.as_ref().is_err_and(|status| !Error::is_from_peer(status)) {
+                *self.connection.data_failed_at.lock() = Some(Instant::now());
+            }
+            return outcome;
+        }
+        bulk::call(self.connection.channel.clone(), method, request).await
+    }
+
+    pub(crate) async fn write(self, mut request: WriteRequest) -> Result<WriteResponse, Status> {
         let call = || object_request::Call::Write(request.clone());
-        match self.streamed(request.data.len() as u64, call).await.transpose()? {
+        let bytes = request.data.len() as u64;
+        match self.streamed(bytes, call).await.transpose()? {
             Some(object_reply::Result::Write(response)) => Ok(response),
             Some(_) => Err(mismatch().to_tonic()),
-            None => Box::pin(self.unary().write(request)).await.map(Response::into_inner),
+            None => {
+                let data = std::mem::take(&mut request.data);
+                let message = BulkMessage::new(&request, Some((WRITE_DATA_FIELD, data)));
+                Box::pin(self.bulk("/pando.osd.v1.ObjectService/Write", message, bytes)).await
+            }
         }
     }
 
@@ -87,7 +134,10 @@ impl ObjectLink {
         match self.streamed(request.length, || object_request::Call::Read(request)).await.transpose()? {
             Some(object_reply::Result::Read(response)) => Ok(response),
             Some(_) => Err(mismatch().to_tonic()),
-            None => Box::pin(self.unary().read(request)).await.map(Response::into_inner),
+            None => {
+                let message = BulkMessage::new(&request, None);
+                Box::pin(self.bulk("/pando.osd.v1.ObjectService/Read", message, request.length)).await
+            }
         }
     }
 }
@@ -98,11 +148,16 @@ pub(crate) struct Connections {
     stamp: ClusterStamp,
     keepalive: Keepalive,
     by_address: Mutex<BTreeMap<String, Arc<Connection>>>,
+    data: OnceLock<Arc<DataConnections>>,
 }
 
 impl Connections {
     pub(crate) fn new(net: Arc<dyn Net>, keepalive: Keepalive) -> Self {
-        Self { net, stamp: ClusterStamp::default(), keepalive, by_address: Mutex::default() }
+        Self { net, stamp: ClusterStamp::default(), keepalive, by_address: Mutex::default(), data: OnceLock::new() }
+    }
+
+    pub(crate) fn allow_data_threads(&self, count: usize) {
+        self.data.get_or_init(|| Arc::new(DataConnections::new(Arc::clone(&self.net), count)));
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Connection>>> {
@@ -114,7 +169,13 @@ impl Connections {
             return Ok(Arc::clone(known));
         }
         let channel = pando_rpc::channel_with(&self.net, address, self.keepalive)?;
-        let connection = Arc::new(Connection { channel, pipe: PipeSlot::default(), objects: ObjectStream::new() });
+        let connection = Arc::new(Connection {
+            address: address.to_owned(),
+            channel,
+            pipe: PipeSlot::default(),
+            objects: ObjectStream::new(),
+            data_failed_at: Mutex::default(),
+        });
         let mut by_address = self.lock();
         // An OSD may get another address with each start. Running calls keep their connection.
         by_address.retain(|known, _| map.osds.values().any(|osd| osd.address == *known));
@@ -130,7 +191,8 @@ impl Connections {
     pub(crate) fn objects(&self, address: &str, map: &ClusterMap) -> Result<ObjectLink, Error> {
         self.stamp.bind(&map.cluster_id);
         let may_stream = map.supports(Feature::ObjectStreams);
-        Ok(ObjectLink { connection: self.connection(address, map)?, stamp: self.stamp.clone(), may_stream })
+        let data = self.data.get().cloned();
+        Ok(ObjectLink { connection: self.connection(address, map)?, stamp: self.stamp.clone(), may_stream, data })
     }
 
     /// Returns the record stream to an OSD of `map`. A new stream is opened if there is none, or if the last one

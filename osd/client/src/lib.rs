@@ -7,6 +7,7 @@
 
 mod connections;
 mod copies;
+mod data_connections;
 mod object_stream;
 mod objects;
 mod reachability;

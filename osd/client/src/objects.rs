@@ -79,6 +79,11 @@ impl ObjectClient {
         Self { shared: Arc::new(shared), token: None, losses_before: u64::MAX }
     }
 
+    /// Lets up to so many threads carry the large reads and writes of all clones (R134). Only the first call counts.
+    pub fn allow_data_threads(&self, count: usize) {
+        self.shared.connections.allow_data_threads(count);
+    }
+
     /// Returns a clone whose reads and mutations carry a token. They fail with [`Reason::StaleEpoch`]
     /// if the token is too old, and then have no effect (R54, R55).
     pub fn with_token(&self, token: ObjectToken) -> Self {
@@ -272,7 +277,8 @@ impl ObjectClient {
         let map = self.shared.map.current();
         let pg = |object: ObjectId| map.pg_of_object(PoolId(object.pool), Ino(object.ino), object.index);
         // Each PG has its own low-water mark, so a slow write in another PG does not hold this one back.
-        let low_water = self.shared.sequences.lowest_open(|other| pg(other) == pg(object)).unwrap_or(number);
+        let own = pg(object);
+        let low_water = self.shared.sequences.lowest_open(|other| pg(other) == own).unwrap_or(number);
         Mutation {
             session: self.shared.session.0,
             sequence: number,

@@ -116,7 +116,10 @@ impl Sequences {
 
     /// Returns the lowest open number of the objects that match.
     pub fn lowest_open(&self, matches_object: impl Fn(ObjectId) -> bool) -> Option<u64> {
-        self.lock().open.iter().find(|(_, object)| matches_object(**object)).map(|(number, _)| *number)
+        // Hundreds of small writes are open at a time, and neighbours mostly have one object.
+        let mut last = None;
+        let mut matches = |object: ObjectId| last.replace(object) != Some(object) && matches_object(object);
+        self.lock().open.iter().find(|(_, object)| matches(**object)).map(|(number, _)| *number)
     }
 
     fn done(&self, number: u64) {

@@ -15,6 +15,7 @@ use pando_proto::osd::{
     TrimKind, TrimRequest, TrimResponse, WriteRequest, WriteResponse,
 };
 use pando_proto::{ClientId, Epoch, Error, PgId, PoolId, Reason};
+use pando_rpc::bulk::BulkMessage;
 use pando_rpc::{AnswerMemory, StreamMemory};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
@@ -28,6 +29,9 @@ use crate::engine::Engine;
 use crate::pg::Answer;
 use crate::pg::fetch::engine_error;
 use crate::pgs::Osd;
+
+/// The number of `ReadResponse.data`.
+const READ_DATA_FIELD: u32 = 1;
 
 pub(crate) struct Objects(pub Arc<Osd>);
 
@@ -189,7 +193,12 @@ impl ObjectService for Objects {
         let (client, request) = parts(request);
         // The placement group may wait for other OSDs, or for a bucket. `request_memory` limits such reads.
         let bytes = request.length.min(check::MAX_OBJECT_BYTES) as usize;
-        Ok(Response::new(memory.reserve_briefly(bytes, self.read_object(client.as_ref(), request)).await?))
+        let mut response =
+            Response::new(memory.reserve_briefly(bytes, self.read_object(client.as_ref(), request)).await?);
+        let data = std::mem::take(&mut response.get_mut().data);
+        let message = BulkMessage::new(response.get_ref(), Some((READ_DATA_FIELD, data)));
+        response.extensions_mut().insert(message);
+        Ok(response)
     }
 
     async fn stat(&self, request: Request<StatRequest>) -> Result<Response<StatResponse>, Status> {

@@ -1,9 +1,7 @@
 //! [`Guard`]: the check of each call at a secured listener, and the end of connections that lose their admission (R72).
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
@@ -16,11 +14,12 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::service::Routes;
-use tower::Service;
+use tower::Service as _;
 
 use super::metered::Budgets;
 use super::peer::Peer;
 use crate::audit::{LOGGED_REFUSALS_PER_MINUTE, TARGET as AUDIT};
+use crate::bulk::{BulkMessage, DATA_CONNECTION_HEADER};
 use crate::net::Proof;
 use crate::rate_limited_log::RateLimitedLog;
 
@@ -141,34 +140,31 @@ pub(super) struct Guarded {
 type Request = http::Request<Body>;
 type Response = http::Response<Body>;
 
-impl Service<Request> for Guarded {
-    type Response = Response;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response, Infallible>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+impl Guarded {
+    /// Runs a call of a peer, if that may make it.
+    pub async fn call(mut self, peer: Peer, mut request: Request) -> Result<Response, Status> {
+        if peer.proof.is_some() && request.uri().path() != HEALTH_CHECK {
+            let uri = request.uri().clone();
+            let principal = self.guard.check(&peer, uri.path()).await?;
+            request.extensions_mut().insert(principal);
+        }
+        if request.headers().contains_key(DATA_CONNECTION_HEADER) {
+            peer.data_signal().notify_one();
+        }
+        let metered = self.budgets.meter(&mut request, &peer);
+        request.extensions_mut().insert(peer);
         // Routes are always ready.
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, mut request: Request) -> Self::Future {
-        let peer = request.extensions().get::<Peer>().expect("each connection of the server has a peer");
-        let peer = peer.clone();
-        let Self { guard, budgets, mut routes } = self.clone();
-        Box::pin(async move {
-            if peer.proof.is_some() && request.uri().path() != HEALTH_CHECK {
-                let uri = request.uri().clone();
-                match guard.check(&peer, uri.path()).await {
-                    Ok(principal) => drop(request.extensions_mut().insert(principal)),
-                    Err(status) => return Ok(status.into_http()),
-                }
+        let Ok(mut response) = self.routes.call(request).await;
+        if let Some(mut message) = response.extensions_mut().remove::<BulkMessage>() {
+            if let Some(call) = metered {
+                message.data = call.count_answer(message.data)?;
             }
-            let metered = budgets.meter(&mut request, &peer);
-            let response = routes.call(request).await?;
-            Ok(match metered {
-                Some(call) => call.answer(response),
-                None => response,
-            })
+            let success = http::HeaderMap::from_iter([(Status::GRPC_STATUS, http::HeaderValue::from_static("0"))]);
+            return Ok(response.map(|_| message.into_body(Some(success))));
+        }
+        Ok(match metered {
+            Some(call) => call.answer(response),
+            None => response,
         })
     }
 }

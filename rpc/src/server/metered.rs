@@ -20,6 +20,7 @@ use tonic::body::Body;
 
 use super::budget::{Budget, Charge, Unsent};
 use super::peer::{Peer, STALL_TIME};
+use crate::bulk::PREFIX_BYTES;
 
 /// Memory for the answers of a daemon.
 const ANSWER_BYTES: usize = 256 << 20;
@@ -30,8 +31,6 @@ const LARGE_REQUEST_BYTES: usize = 512 << 20;
 const MIN_COUNTED_BYTES: usize = 16 << 10;
 /// Longest time for which a handler that waits keeps its memory from the other calls of its connection.
 const RESERVATION_TIME: Duration = Duration::from_millis(250);
-/// The flag and the length before each message of gRPC.
-const PREFIX_BYTES: usize = 5;
 /// The services whose calls may wait in large numbers. Those of the mons are left out, because they carry heartbeats.
 const SERVICES_OF_FILES: [&str; 2] = ["/pando.mds.v1.NamespaceService/", "/pando.osd.v1.ObjectService/"];
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -104,6 +103,20 @@ impl MeteredCall {
         let charge = self.requests.try_take(&self.peer, bytes).ok_or_else(|| overloaded("requests"))?;
         self.charges.lock().request.push(charge);
         Ok(())
+    }
+
+    /// Counts the bytes of an answer until they are dropped.
+    pub fn count_answer(&self, bytes: Bytes) -> Result<Bytes, Status> {
+        let Self { peer, answers, charges, .. } = self;
+        let mut reserved = std::mem::take(&mut charges.lock().answer);
+        if bytes.len() < MIN_COUNTED_BYTES {
+            return Ok(bytes);
+        }
+        reserved.shrink_to(bytes.len());
+        let charge = if reserved.is_empty() { answers.try_take(peer, bytes.len()) } else { Some(reserved) };
+        // Only calls that may be repeated have large answers without a reservation.
+        let charge = charge.ok_or_else(|| overloaded("answers"))?;
+        Ok(Bytes::from_owner(CountedBytes { bytes, _unsent: answers.hold(peer, charge) }))
     }
 
     /// Frees the memory of the request, and counts the answer until the connection has taken it.
@@ -306,19 +319,10 @@ impl AsRef<[u8]> for CountedBytes {
 
 impl AnswerBody {
     fn count(&mut self, bytes: Bytes) -> Frame<Bytes> {
-        let MeteredCall { peer, answers, charges, .. } = &*self.call;
-        let mut reserved = std::mem::take(&mut charges.lock().answer);
-        if bytes.len() < MIN_COUNTED_BYTES {
-            return Frame::data(bytes);
-        }
-        reserved.shrink_to(bytes.len());
-        let charge = if reserved.is_empty() { answers.try_take(peer, bytes.len()) } else { Some(reserved) };
-        let Some(charge) = charge else {
-            // Only calls that may be repeated have large answers without a reservation.
+        self.call.count_answer(bytes).map(Frame::data).unwrap_or_else(|refusal| {
             self.body = Body::empty();
-            return Frame::trailers(overloaded("answers").to_tonic().into_http::<()>().into_parts().0.headers);
-        };
-        Frame::data(Bytes::from_owner(CountedBytes { bytes, _unsent: answers.hold(peer, charge) }))
+            Frame::trailers(refusal.into_http::<()>().into_parts().0.headers)
+        })
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 use pando_proto::access::Identity;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use super::budget::CONNECTION_BYTES;
@@ -39,6 +39,8 @@ struct ConnectionState {
     answer_share: Arc<Semaphore>,
     /// The time at which the connection has last taken data.
     progress: Mutex<Option<Instant>>,
+    /// A call has said that the connection carries only large data (R134).
+    data_signal: Notify,
 }
 
 impl Default for ConnectionState {
@@ -49,6 +51,7 @@ impl Default for ConnectionState {
             reader: AtomicWaker::new(),
             answer_share: Arc::new(Semaphore::new(CONNECTION_BYTES)),
             progress: Mutex::default(),
+            data_signal: Notify::new(),
         }
     }
 }
@@ -101,6 +104,10 @@ impl Peer {
     /// Returns a number that no other open connection has.
     pub(super) fn key(&self) -> usize {
         Arc::as_ptr(&self.state).addr()
+    }
+
+    pub(super) fn data_signal(&self) -> &Notify {
+        &self.state.data_signal
     }
 
     pub(super) fn answer_share(&self) -> Arc<Semaphore> {

@@ -134,3 +134,38 @@ async fn r7_a_client_that_drops_many_calls_at_once_keeps_its_connection() {
     tokio::time::timeout(DEADLINE, answered).await.expect("an answer in time");
     shutdown.stop();
 }
+
+#[tokio::test]
+async fn r134_only_a_connection_for_data_moves_to_a_thread() {
+    use crate::bulk::{self, BulkMessage, DATA_CONNECTION_HEADER};
+    let name_thread = async || {
+        let name = std::thread::current().name().unwrap().to_owned();
+        // As in gRPC, the response has no known length.
+        let body = axum::body::Body::from_stream(futures_util::stream::empty::<io::Result<Vec<u8>>>());
+        (axum::Extension(BulkMessage::new(&name, None)), body)
+    };
+    let routes = Routes::from(axum::Router::new().route("/test/Thread", axum::routing::post(name_thread)));
+    let net: Arc<dyn Net> = Arc::new(TcpNet);
+    let listener = bind(&net, (std::net::Ipv4Addr::LOCALHOST, 0).into()).await.unwrap();
+    let [plain, first, second] = [(); 3].map(|()| crate::channel(&net, &listener.local.to_string()).unwrap());
+    tokio::spawn(serve_within(
+        Limits::default(),
+        Arc::default(),
+        DataThreads::new(2),
+        listener,
+        routes,
+        Shutdown::default(),
+    ));
+    let thread_of = async |channel: &tonic::transport::Channel, header: &'static str| {
+        let call = || {
+            let mut request = tonic::Request::new(BulkMessage::new(&(), None));
+            request.metadata_mut().insert(header, "1".parse().unwrap());
+            tokio::time::timeout(DEADLINE, bulk::call::<String>(channel.clone(), "/test/Thread", request))
+        };
+        call().await.unwrap().unwrap();
+        call().await.unwrap().unwrap()
+    };
+    assert_eq!(thread_of(&first, DATA_CONNECTION_HEADER).await, "pando-data-0");
+    assert_eq!(thread_of(&second, DATA_CONNECTION_HEADER).await, "pando-data-1");
+    assert_eq!(thread_of(&plain, "other").await, std::thread::current().name().unwrap());
+}

@@ -201,7 +201,7 @@ impl CacheState {
         let (inode, lease) = self.leased_inode(ino)?;
         let body = self.inline_body(ino, &inode)?;
         if !body.is_empty() {
-            self.walks.note_read_body(ino);
+            self.walks.note_read_body(ino, &inode.name);
             if let Some(usage) = self.leases.usage_mut(Ino(lease.grant.dir)) {
                 usage.read_until = lease.used_at + VISIT_TIME;
             }

@@ -13,7 +13,8 @@ use pando_proto::mds::{Acquire, WantedRecords};
 use pando_proto::{Ino, SubtreeId};
 
 use super::CacheState;
-use crate::cache::stream::OpenAcquire;
+use crate::cache::stream::{OpenAcquire, Stream};
+use crate::cache::suffixes::Suffix;
 use crate::cache::walks::{Goal, Step, VISIT_TIME, cost_of_body};
 
 /// Guesses of one stream without an answer. A rank refuses more than 128 open requests.
@@ -32,6 +33,14 @@ const PAGE_ENTRIES: u64 = 1024;
 const MAX_SEARCHED_NAMES: usize = 4096;
 /// Names that one round examines, so that no call waits long for the lock.
 const MAX_ROUND_NAMES: usize = 32 << 10;
+/// A name counts so many times there if its directory has nothing to guess. Each miss would examine it again.
+const UNWANTED_NAME_WEIGHT: usize = 8;
+/// A large directory gets a page after one missed name for so many of its entries, within these bounds.
+const ENTRIES_PER_NAME_MISS: u64 = 512;
+const MIN_NAME_MISSES: u64 = 4;
+const MAX_NAME_MISSES: u64 = 32;
+/// The memory of an entry with its inode in the copy.
+const ENTRY_BYTES: u64 = 1024;
 /// Number of directories above a miss that count as a part of its walk.
 const MAX_WALK_DEPTH: usize = 32;
 /// Credit for each miss in a listed directory, so that `ls -l` needs no round trip for each directory in it.
@@ -158,6 +167,32 @@ impl CacheState {
         }
     }
 
+    /// Guesses the page after a missed name, if calls have missed several ones in its directory. A program that lists
+    /// nothing, such as `git status`, would wait for each name of a large directory.
+    pub(super) fn guess_after_missed_name(&mut self, subtree: SubtreeId, request: &Acquire) {
+        if request.wanted() != WantedRecords::Name {
+            return;
+        }
+        let dir = Ino(request.ino);
+        let entries = self.entries_of(dir);
+        let now = self.now();
+        // The copy would evict the pages of a larger directory before their use.
+        let fits = entries <= self.options.bytes / 4 / ENTRY_BYTES;
+        let has_room = |stream: &Stream| stream.takes_guesses(now) && stream.open_guesses() <= MAX_OPEN_GUESSES;
+        let may_guess = self.streams.get(&subtree).is_some_and(has_room) && !self.buffers.waits_for_space();
+        if !fits || !may_guess || self.leases.is_recalled(dir) {
+            return;
+        }
+        let Some(usage) = self.leases.usage_mut(dir) else { return };
+        usage.name_misses += 1;
+        if u64::from(usage.name_misses) >= (entries / ENTRIES_PER_NAME_MISS).clamp(MIN_NAME_MISSES, MAX_NAME_MISSES) {
+            usage.name_misses = 0;
+            let wanted = WantedRecords::Names.into();
+            let page = Acquire { ino: dir.0, wanted, name: request.name.clone(), ..Acquire::default() };
+            self.guess(subtree, page, None, NAMES_GUESS_BYTES);
+        }
+    }
+
     /// Plans exclusive leases for a tree, if a program removes entries in a second listed directory of it.
     pub(super) fn plan_after_missed_removal(&mut self, op: &Op, request: &Acquire) {
         let dir = Ino(request.ino);
@@ -207,6 +242,7 @@ impl CacheState {
         if u64::from(usage.body_misses) == POPULAR_MISSES.max(self.entries_of(dir) / POPULAR_DIVISOR) {
             self.walks.bodies.add(self.cost_of_missing_bodies(dir, ino).min(POPULAR_BYTES));
         }
+        self.walks.suffixes.note_miss(Suffix::of(&inode.name), now);
         let in_a_row = self.walks.note_missed_body(dir, ino);
         let trial = match in_a_row {
             ..2 if self.entries_of(dir) <= TINY_ENTRIES => self.cost_of_missing_bodies(dir, ino).min(FIRST_TRIAL_BYTES),
@@ -230,6 +266,16 @@ impl CacheState {
         self.take_bodies(subtree, dir, ino, MAX_MORE_BODY_BYTES).0
     }
 
+    fn suffix_of(&self, ino: Ino) -> Suffix {
+        self.copy.peek_inode(ino).map(|inode| Suffix::of(&inode.name)).unwrap_or_default()
+    }
+
+    /// Returns true if a directory has missing bodies, but none of a kind that the programs read.
+    fn lacks_only_unwanted_bodies(&self, dir: Ino) -> bool {
+        let mut missing = self.copy.missing_bodies(dir, dir).peekable();
+        missing.peek().is_some() && !missing.any(|(ino, _)| self.walks.suffixes.is_worth_a_guess(self.suffix_of(ino)))
+    }
+
     /// Returns the credit that the missing bodies beside a file would cost.
     fn cost_of_missing_bodies(&self, dir: Ino, ino: Ino) -> usize {
         self.copy.missing_bodies(dir, ino).map(|(_, size)| cost_of_body(size)).sum()
@@ -248,14 +294,16 @@ impl CacheState {
         for (ino, size) in self.copy.missing_bodies(dir, after) {
             // The copy has evicted this body before its use, and would do so again.
             let is_too_early = is_ahead && self.walks.is_unread(ino);
-            if is_too_early || stream.awaits_body(ino) || *shard.get_or_insert(ino.shard()) != ino.shard() {
+            let suffix = self.suffix_of(ino);
+            let is_unwanted = is_too_early || !self.walks.suffixes.is_worth_a_guess(suffix);
+            if is_unwanted || stream.awaits_body(ino) || *shard.get_or_insert(ino.shard()) != ino.shard() {
                 continue;
             }
             let is_affordable = cost_of_body(size) <= self.walks.bodies.available();
             if files.len() == MAX_MORE_FILES || bytes + size > max_bytes || !is_affordable {
                 break;
             }
-            self.walks.note_guessed_body(ino, size, now);
+            self.walks.note_guessed_body(ino, suffix, size, now);
             files.push(ino.0);
             bytes += size;
         }
@@ -328,6 +376,7 @@ impl CacheState {
         };
         let upgrade = Acquire { ino: dir.0, exclusive: true, ..Acquire::default() };
         let may_upgrade = lease.is_some_and(|lease| !lease.grant.exclusive && lease.usage.awaits_removal_until <= now);
+        let mut examined = entries.min(MAX_SEARCHED_NAMES);
         match step.goal {
             Goal::Changes if may_upgrade && !stream.is_acquiring(&upgrade, now) => {
                 if let Some(usage) = self.leases.usage_mut(dir) {
@@ -335,6 +384,8 @@ impl CacheState {
                 }
                 self.guess(subtree, upgrade, None, 0);
             }
+            // No credit is spent in such a tree, so nothing else would end the search through it.
+            Goal::Bodies if self.lacks_only_unwanted_bodies(dir) => examined *= UNWANTED_NAME_WEIGHT,
             Goal::OwnBodies | Goal::Bodies if !self.guess_bodies(subtree, dir, max_open) => return Taken::RoundIsFull,
             _ => {}
         }
@@ -342,7 +393,7 @@ impl CacheState {
             let below = self.steps_below(step, &[]);
             self.walks.push_urgent(below);
         }
-        Taken::Done(entries.min(MAX_SEARCHED_NAMES))
+        Taken::Done(examined)
     }
 
     /// Returns the steps for the children of a directory that the program has not reached yet.
@@ -403,7 +454,11 @@ impl CacheState {
     /// Goes on after the answer to a request. `names` counts the names that it has brought.
     pub(super) fn continue_guesses(&mut self, subtree: SubtreeId, answered: &OpenAcquire, names: usize) {
         let now = self.now();
-        if answered.request.is_guess && answered.request.wanted() == WantedRecords::Names {
+        // Missed names have paid for a later page already.
+        if answered.request.is_guess
+            && answered.request.wanted() == WantedRecords::Names
+            && answered.request.name.is_empty()
+        {
             self.walks.names.spend(names * ENTRY_COST);
             if let Some(usage) = self.leases.usage_mut(Ino(answered.request.ino)) {
                 usage.guessed_until = now + VISIT_TIME;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::leases::LeasedCopy;
 use pando_proto::mds::log_entry::Action;
@@ -45,7 +46,7 @@ pub(in crate::cache) enum WriteBlocker {
 
 impl CacheState {
     /// Adds a write to the buffer of a file. Without an offset, the data go to the end of the file.
-    pub fn buffer_write(&mut self, ino: Ino, offset: Option<u64>, data: &[u8]) -> Result<(), Need> {
+    pub fn buffer_write(&mut self, ino: Ino, offset: Option<u64>, data: &Bytes) -> Result<(), Need> {
         // R61: no further data are accepted while earlier ones wait for space.
         if self.buffers.waits_for_space() {
             return Err(Need::Space);

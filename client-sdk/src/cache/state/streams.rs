@@ -133,9 +133,10 @@ impl CacheState {
         // Calls that miss the same records share one request.
         if !stream.is_acquiring(request, now) {
             let more_files = self.files_to_prefetch(subtree, base, request);
-            let request = Acquire { more_files, waits_for_space: self.buffers.waits_for_space(), ..request.clone() };
+            let whole = Acquire { more_files, waits_for_space: self.buffers.waits_for_space(), ..request.clone() };
             let stream = self.streams.get_mut(&subtree).ok_or(AcquireError::NoStream)?;
-            stream.acquire(request, None, self.copy.begin_fetch(), now, &mut self.effects);
+            stream.acquire(whole, None, self.copy.begin_fetch(), now, &mut self.effects);
+            self.guess_after_missed_name(subtree, request);
             self.send_guesses();
         }
         Ok(subtree)

@@ -118,7 +118,7 @@ impl Fixture {
 
     /// Appends to the buffer of a file, which has no effects.
     fn write(&mut self, ino: Ino, data: &[u8]) {
-        assert_eq!(self.step(|state| state.buffer_write(ino, None, data).unwrap()), []);
+        assert_eq!(self.step(|state| state.buffer_write(ino, None, &data.to_vec().into()).unwrap()), []);
     }
 
     fn first_sealed(&self) -> Arc<SealedBuffer> {

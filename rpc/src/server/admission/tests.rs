@@ -19,6 +19,7 @@ async fn server(total: usize, per_address: usize) -> (SocketAddr, Shutdown) {
     tokio::spawn(serve_within(
         limits,
         Arc::default(),
+        Default::default(),
         listener,
         standard_routes("pando.mon.v1").await,
         shutdown.clone(),

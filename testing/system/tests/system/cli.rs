@@ -16,6 +16,7 @@ mod hosts;
 mod limits;
 mod mount;
 mod mount_caches;
+mod mount_datasets;
 mod mount_habits;
 mod mount_paths;
 mod mount_points;

@@ -105,7 +105,7 @@ fn r39_a_downgrade_waits_for_the_written_data_and_lets_reads_go_on() {
     cache.write(FILE, SMALL);
     let running = cache.begin_recall(Recall { keeps_shared: true, ..recall_of(DIR) });
     assert!(running.has_exclusive() && !running.ends_reads());
-    assert_eq!(cache.state.buffer_write(FILE, None, SMALL), Err(AWAITS_RECALL));
+    assert_eq!(cache.state.buffer_write(FILE, None, &SMALL.into()), Err(AWAITS_RECALL));
 
     let dirty = cache.state.dirty_files_in(&running.exclusive);
     assert_eq!(cache.state.begin_write_back(&dirty), (vec![], BatchId(1)));

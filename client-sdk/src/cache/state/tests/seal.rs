@@ -38,7 +38,7 @@ fn r41_a_buffer_is_sealed_after_one_second() {
 #[test]
 fn r41_a_full_buffer_is_sealed_and_reserved_without_delay() {
     let mut cache = Fixture::with_lease(true);
-    let effects = cache.step(|state| state.buffer_write(FILE, None, &vec![7; 4 << 20]).unwrap());
+    let effects = cache.step(|state| state.buffer_write(FILE, None, &vec![7; 4 << 20].into()).unwrap());
     let writer = StartWriter(FILE, cache.first_sealed());
     let entries = send_log([reserve(4 << 20, false), get_placement()]);
     // A failure of `assert_eq` would print the whole buffer.
@@ -186,7 +186,7 @@ fn r61_writes_fail_while_earlier_data_wait_for_space() {
     let mut cache = Fixture::with_lease(true);
     let first = cache.close_large_file();
     assert!(cache.state.note_no_space(FILE));
-    assert_eq!(cache.step(|state| assert_eq!(state.buffer_write(MARKER, None, SMALL), Err(Need::Space))), []);
+    assert_eq!(cache.step(|state| assert_eq!(state.buffer_write(MARKER, None, &SMALL.into()), Err(Need::Space))), []);
 
     assert_eq!(cache.state.finish_sealed(FILE, &first), None);
     assert_eq!(cache.effects(), [ForgetWriter(FILE), BeginWait(SUBTREE), send_log([report(32), get_placement()])]);

@@ -45,6 +45,52 @@ fn r92_a_guess_leaves_the_exclusive_lease_of_another_mount_alone() {
     });
 }
 
+/// Runs calls one after the other. Returns the number of those that have waited for the cluster.
+async fn count_waits(mount: &Mount, calls: impl Iterator<Item = Syscall<'_>>) -> usize {
+    let mut waits = 0;
+    for call in calls {
+        let mut running = std::pin::pin!(ok(mount, call));
+        if running.as_mut().now_or_never().is_none() {
+            waits += 1;
+            running.await;
+            sleep(TICK * 10).await;
+        }
+    }
+    waits
+}
+
+#[test]
+fn r92_lookups_in_a_large_directory_get_pages_and_a_change_recalls_them() {
+    scenario(async |World { a, b, c, .. }| {
+        let paths = Vec::from_iter((0..1100).map(|number| numbered(T, number)));
+        for path in &paths {
+            ok(b, Put(path, "")).await;
+        }
+        let waits = count_waits(a, paths.iter().map(|path| Stat(path))).await;
+        assert!(waits <= 12, "{waits} lookups have waited");
+        let between = format!("{}x", paths[500]);
+        fails(a, Stat(&between), Errno::ENOENT).await;
+        c.rename(&paths[600], &between).await.unwrap();
+        ok(a, Stat(&between)).await;
+        fails(a, Stat(&paths[600]), Errno::ENOENT).await;
+    });
+}
+
+#[test]
+fn r69_sources_that_nobody_reads_leave_the_credit_to_the_files_beside_them() {
+    scenario(async |World { cluster, b, .. }| {
+        let paths = Vec::from_iter((0..MANY).map(|it| numbered(T, it) + if it % 6 == 0 { ".d" } else { ".c" }));
+        for path in &paths {
+            ok(b, Put(path, "x")).await;
+        }
+        let options = CacheOptions { bytes: 4 << 20, ..CacheOptions::default() };
+        let make = Mount::start(cluster.machine("others"), options).await.unwrap();
+        let waits = count_waits(&make, paths.iter().step_by(6).map(|path| Get(path))).await;
+        assert!(waits <= 10, "{waits} reads have waited");
+        make.unmount().await.unwrap();
+    });
+}
+
 /// Removes the files of some leaves, as `rm -r` does, and lets the guesses get their answers.
 async fn empty_leaves(mount: &Mount, numbers: std::ops::Range<usize>) {
     for number in numbers {

@@ -48,6 +48,8 @@ fn r107_a_snapshot_gives_nobody_more_rights() {
         for name in user group capable; do says 'Permission denied' as_user a/$one/$name; done
         as_user a/$one/plain; says 'Permission denied' as_user cat a/$one/device
         pando mount --background -o allow_other /$one alone
+        pando mount --background --if-not-mounted /$one alone; pando mount -o remount /$one alone
+        findmnt -no OPTIONS alone | grep ^ro,nosuid,nodev
         for dir in plain/$one alone; do
           [ $(as_user $dir/user -u) = 1234 ]; fails as_user cat $dir/device; [ $(stat -c %a $dir/device) = 666 ]
         done
