@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from .clones import Clones
+from .datasets import Datasets
 from .features import Features
 from .jobs import Jobs
 from .programs import LINUX_SOURCE, Programs
@@ -21,6 +22,7 @@ GROUPS: dict[str, type[Work]] = {
     **dict.fromkeys(["calls", "git", "replay", "linux"], Programs),
     **dict.fromkeys(["clones", "workspaces", "builds"], Clones),
     **dict.fromkeys(["job", "costs", "promotions"], Jobs),
+    **dict.fromkeys(["threads", "frozen"], Datasets),
     **dict.fromkeys(["teams", "stores", "failover", "revocation", "volumes"], Features),
 }
 # The programs and files that a group needs, each with its Debian package.

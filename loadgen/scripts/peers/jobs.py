@@ -23,9 +23,10 @@ COST_FILES = 20_000
 FILES_PER_DIRECTORY = 16
 REPEATS = 5
 PROMOTIONS = 365
-LARGE_BYTES = 16 << 20
+LARGE_OBJECTS = 4
+LARGE_BYTES = LARGE_OBJECTS * (4 << 20)
 # The sweep needs some periods of the tokens for each step.
-SWEEP_SECONDS = 300
+SWEEP_SECONDS = 1500
 
 
 def build_archive(archive: Path) -> None:
@@ -123,8 +124,8 @@ class Jobs(Work):
                 run("tar", "xf", archive, "-C", tree)
         return run("env", f"--chdir={tree}", *COPY_SETTINGS, "sh", "-ec", JOB)
 
-    def make_base(self, files: int) -> Path:
-        base = self.a / "base"
+    def make_base(self, files: int, name: str = "base") -> Path:
+        base = self.a / name
         for number in range(files):
             directory = base / str(number // 1024) / str(number // FILES_PER_DIRECTORY)
             if number % FILES_PER_DIRECTORY == 0:
@@ -159,26 +160,38 @@ class Jobs(Work):
             self.on_new_mount(f"tar of {'a further' if number else 'the first'} clone", clone, "tar c . | wc -c")
             self.pando("rm", "-r", clone)
 
+    def promoted_base(self, name: str, nights: int) -> Path:
+        """Returns a base after nightly jobs. Each replaces a large file, and adds a small one that stays."""
+        base = self.make_base(self.scaled(COST_FILES) // 4, name)
+        for night in range(nights):
+            script = f"head -c {LARGE_BYTES} /dev/urandom >large; mkdir -p log; date >log/{night}"
+            with self.timed("a job with its promotion"):
+                self.in_job(base, script, "--promote")
+        self.index(base)
+        return base
+
     def promotions(self) -> None:
-        """Promotes a job each night of a year. Each replaces a large file, and adds a small one that stays."""
+        """Measures the space of a base after a year of promotions, and compares its reads with those of a new one."""
         if "pando" not in self.tools:
             return
-        base = self.make_base(self.scaled(COST_FILES) // 4)
-        for generation, nights in (("first", 1), ("last", self.scaled(PROMOTIONS) - 1)):
-            for night in range(nights):
-                script = f"head -c {LARGE_BYTES} /dev/urandom >large; mkdir -p log; date >log/{generation}-{night}"
-                with self.timed("a job with its promotion"):
-                    self.in_job(base, script, "--promote")
-            self.index(base)
-            tree_bytes = int(self.in_job(base, "find . -type f | xargs cat | wc -c"))
-            deadline = time.monotonic() + SWEEP_SECONDS
-            while self.used_bytes() > 1.5 * tree_bytes and time.monotonic() < deadline:
-                time.sleep(5)
-            self.rows[f"{generation} generation: the tree (MiB)"] = tree_bytes / (1 << 20)
-            self.rows[f"{generation} generation: used in the cluster (MiB)"] = self.used_bytes() / (1 << 20)
-            for _ in range(REPEATS):
+        bases = {"last": self.promoted_base("old", self.scaled(PROMOTIONS))}
+        tree_bytes = int(self.in_job(bases["last"], "find . -type f | xargs cat | wc -c"))
+        began = time.monotonic()
+        # The used space cannot show the end: the journals of the OSDs alone may exceed this tree.
+        while self.stored("objects") > LARGE_OBJECTS and time.monotonic() < began + SWEEP_SECONDS:
+            time.sleep(30)
+        self.rows["stored objects"] = self.stored("objects")
+        self.rows["wait for the sweep (s)"] = time.monotonic() - began
+        self.rows["the tree (MiB)"] = tree_bytes / (1 << 20)
+        self.rows["used in the cluster (MiB)"] = self.used_bytes() / (1 << 20)
+        bases["first"] = self.promoted_base("new", 1)
+        for _ in range(3 * REPEATS):
+            for generation, base in bases.items():
                 with self.timed(f"{generation} generation: a job that reads all files"):
                     self.in_job(base, "tar c . | wc -c")
+
+    def stored(self, kind: str) -> int:
+        return int(json.loads(self.pando("--json", "fsck").splitlines()[-1])[kind])
 
     def used_bytes(self) -> int:
         """Returns the space that one copy of all takes on the disks."""

@@ -69,8 +69,9 @@ class Floor(System):
 
 
 class Pando(System):
-    def __init__(self, program: Path, *options: str) -> None:
+    def __init__(self, program: Path, *options: str, osds: int = OSDS) -> None:
         self.program, self.options = program, options
+        self.osds = osds
         self.mons = ""
         self.credentials: Path | None = None
 
@@ -92,7 +93,7 @@ class Pando(System):
     def start_cluster(self, processes: Processes) -> None:
         """Starts the daemons, with the data of an earlier start in the same directory."""
         data = processes.directory / "data"
-        processes.start("up", self.program, "up", "--json", "--data", data, f"--osds={OSDS}", *self.options)
+        processes.start("up", self.program, "up", "--json", "--data", data, f"--osds={self.osds}", *self.options)
         processes.wait_for("the cluster", lambda: "\n" in processes.output("up"))
         self.mons = ",".join(json.loads(processes.output("up").splitlines()[0])["mons"])
         if "--secure" in self.options:
@@ -249,6 +250,8 @@ def all_systems(pando: Path, loadgen: Path, database: str | None, bucket: str | 
         "juicefs": JuiceFs(),
         "pando3": Pando(pando, "--replicas=3"),
         "pando3-tls": Pando(pando, "--replicas=3", "--secure"),
+        "one-osd": Pando(pando, "--replicas=1", osds=1),
+        "one-osd-tls": Pando(pando, "--replicas=1", "--secure", osds=1),
         "ceph3": Ceph(),
     }
     if bucket:

@@ -11,7 +11,7 @@ import tarfile
 import time
 import urllib.request
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -60,6 +60,19 @@ def read_tree(parent: Path) -> bytes:
     if result.returncode != 1:
         result.check_returncode()
     return result.stdout
+
+
+def page(address: str, path: str) -> str:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(f"http://{address}/{path}", timeout=10) as answer:
+        return str(answer.read().decode())
+
+
+def metric_total(addresses: Iterable[str], metric: str, operation: str = "") -> float:
+    """Returns the sum of a counter in some processes, for one operation or for all."""
+    lines = [line for address in addresses for line in page(address, "metrics").splitlines()]
+    label = f'operation="{operation}"' if operation else ""
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(metric + "{") and label in line)
 
 
 def check(is_right: bool, subject: object) -> None:
@@ -176,16 +189,9 @@ class Work:
     def counted(self, row: str, metric: str, operation: str = "") -> Iterator[None]:
         """Records by how much the block raises a counter of `pando up`, for one operation or for all."""
 
-        def page(address: str, path: str) -> str:
-            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-            with opener.open(f"http://{address}/{path}", timeout=10) as answer:
-                return str(answer.read().decode())
-
         def total() -> float:
             addresses = {address for group in json.loads(page(CONSOLE, "targets")) for address in group["targets"]}
-            lines = [line for address in addresses for line in page(address, "metrics").splitlines()]
-            label = f'operation="{operation}"' if operation else ""
-            return sum(float(line.split()[-1]) for line in lines if line.startswith(metric + "{") and label in line)
+            return metric_total(addresses, metric, operation)
 
         before = total()
         yield
