@@ -16,8 +16,15 @@ pub(super) const SHORT_BACKOFF: Duration = Duration::from_millis(100);
 pub(super) const READ_BACKOFF: Duration = Duration::from_millis(4);
 /// Recalls take at most one part in so many of the time of ordinary changes.
 const RECALL_SHARE: u32 = 10;
-/// Sessions that take turns at changing one directory. Ordinary requests serve more of them better.
+/// Sessions that take turns at changing one directory. Ordinary requests serve more of them better, unless they are busy.
 const MAX_WRITERS: usize = 4;
+const MAX_BUSY_WRITERS: usize = 16;
+/// The end of a turn costs about as much as so many ordinary changes. Busy writers make more in a turn.
+const TURN_COST: i32 = 12;
+/// Writers stop counting as busy when their turns have fallen short of that by so many changes.
+const MAX_SHORTFALL: i32 = 6 * TURN_COST;
+/// Busy turns pay in advance for one round of others.
+const MAX_SURPLUS: i32 = MAX_BUSY_WRITERS as i32 * TURN_COST;
 /// Sessions that take turns in a directory whose files they lock. Each turn then has whole transactions, and the queue
 /// for the lease is a fair queue for the lock.
 const MAX_LOCKING_WRITERS: usize = 12;
@@ -37,18 +44,35 @@ pub(super) struct Contention {
     writers: SmallVec<[(ClientId, Duration); MAX_WRITERS]>,
     /// The sessions lock files in the directory, until this time.
     locking_until: Duration,
+    /// The changes by which the recent turns have not paid for themselves.
+    shortfall: i32,
 }
 
 impl Contention {
     /// Counts a session that has to wait for an exclusive lease. Returns false if there are too many for turns.
     pub fn admit_writer(&mut self, client: ClientId, now: Duration) -> bool {
         self.writers.retain(|(other, asked)| *other != client && now < *asked + WRITER_TIME);
-        if self.writers.len() >= if now < self.locking_until { MAX_LOCKING_WRITERS } else { MAX_WRITERS } {
+        let limit = match self.shortfall {
+            _ if now < self.locking_until => MAX_LOCKING_WRITERS,
+            ..MAX_SHORTFALL => MAX_BUSY_WRITERS,
+            _ => MAX_WRITERS,
+        };
+        if self.writers.len() >= limit {
+            // The writers get a new trial after the pause.
+            self.shortfall = 0;
             self.no_lease_until = now + LONG_BACKOFF;
             return false;
         }
         self.writers.push((client, now));
         true
+    }
+
+    pub fn note_writer_turn(&mut self) {
+        self.shortfall = MAX_SHORTFALL.min(self.shortfall + TURN_COST);
+    }
+
+    pub fn note_change(&mut self) {
+        self.shortfall = (self.shortfall - 1).max(-MAX_SURPLUS);
     }
 
     pub fn note_lock(&mut self, now: Duration) {
@@ -59,9 +83,13 @@ impl Contention {
         self.locking_until = now + LOCKING_TIME;
     }
 
-    /// Returns the length of the next turn. Without locks, a round of all writers takes two full turns at most.
+    /// Returns the length of the next turn. Without locks, a round of all writers takes four full turns at most.
     pub fn turn_time(&self, now: Duration) -> Duration {
-        if now < self.locking_until { TURN_TIME } else { TURN_TIME * 2 / self.writers.len().max(2) as u32 }
+        match self.writers.len() {
+            _ if now < self.locking_until => TURN_TIME,
+            writers @ ..=MAX_WRITERS => TURN_TIME * 2 / writers.max(2) as u32,
+            writers => TURN_TIME * 4 / writers.max(2 * MAX_WRITERS) as u32,
+        }
     }
 
     /// Lets the limits count from the end of a recall, which was needed since `since`.

@@ -137,6 +137,9 @@ impl LeaseTable {
     /// Adds a lease that a session has asked for. Its turn begins.
     pub fn grant(&mut self, holder: ClientId, dir: Ino, is_exclusive: bool, now: Duration) {
         self.insert(holder, dir, is_exclusive);
+        if is_exclusive && let Some(contention) = self.contended.get_mut(&dir) {
+            contention.note_writer_turn();
+        }
         let turn = self.contended.get(&dir).map_or(TURN_TIME, |contention| contention.turn_time(now));
         // A reader that comes at the end of a wanted turn must not let the writer wait for another one.
         if self.takes_turns(holder)
@@ -145,6 +148,13 @@ impl LeaseTable {
         {
             lease.granted_at = now;
             lease.turn_until = now + turn;
+        }
+    }
+
+    /// Notes that a log has changed a directory, or a file in it (R67).
+    pub fn note_change(&mut self, dir: Ino) {
+        if let Some(contention) = self.contended.get_mut(&dir) {
+            contention.note_change();
         }
     }
 

@@ -55,6 +55,7 @@ impl Subtree {
         let overfills = entry.new_ino != 0 && self.would_overfill(client, Ino(entry.new_ino).shard());
         let changes_locks = matches!(&entry.action, Some(Action::Operation(Operation { op: Some(Op::Lock(_)) })));
         let checked = self.leases.check_entry(client, &outcome, &access);
+        self.leases.note_entry(&access);
         if changes_locks {
             self.leases.note_locks(&access, self.deps.clock.boottime());
         }

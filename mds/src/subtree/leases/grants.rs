@@ -96,6 +96,13 @@ impl Leases {
         decision
     }
 
+    /// Notes an entry of a log with this access. More sessions take turns if these have many entries (R67).
+    pub fn note_entry(&mut self, access: &Access) {
+        for dir in &access.changed {
+            self.table.note_change(*dir);
+        }
+    }
+
     /// Notes a change of locks with this access. More sessions take turns in such a directory (R67).
     pub fn note_locks(&mut self, access: &Access, now: Duration) {
         for dir in &access.changed {

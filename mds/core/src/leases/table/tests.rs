@@ -22,7 +22,7 @@ fn change() -> Access {
 /// Returns a table in which all sessions take turns, and A has just got a lease.
 fn with_turn_of_a(exclusive: bool) -> LeaseTable {
     let mut table = LeaseTable::default();
-    for client in 1..10 {
+    for client in 1..20 {
         table.set_takes_turns(ClientId(client), true);
     }
     table.grant(A, DIR, exclusive, NOW);
@@ -84,8 +84,26 @@ fn r67_turns_get_shorter_with_more_writers_and_end_with_too_many() {
         assert!(matches!(table.request(ClientId(client), DIR, true, NOW), Wait(..)));
     }
     assert_eq!(table.contended[&DIR].turn_time(NOW), TURN_TIME / 2);
-    assert_eq!(table.request(ClientId(6), DIR, true, NOW), Denied);
+    for client in 6..=17 {
+        assert!(matches!(table.request(ClientId(client), DIR, true, NOW), Wait(..)));
+    }
+    assert_eq!(table.contended[&DIR].turn_time(NOW), TURN_TIME / 4);
+    assert_eq!(table.request(ClientId(18), DIR, true, NOW), Denied);
     assert_eq!(table.request(B, DIR, true, NOW + TURN_TIME), Denied);
+}
+
+#[test]
+fn r67_more_than_four_writers_take_turns_only_while_these_have_many_changes() {
+    for (writers, changes, goes_on) in [(8, 50, true), (8, 2, false), (4, 2, true)] {
+        let mut table = with_turn_of_a(true);
+        let mut answers = Vec::new();
+        for _ in 0..20 {
+            answers.extend((2..2 + writers).map(|client| table.request(ClientId(client), DIR, true, NOW)));
+            (0..changes).for_each(|_| table.note_change(DIR));
+            table.grant(A, DIR, true, NOW);
+        }
+        assert_eq!(!answers.contains(&Denied), goes_on);
+    }
 }
 
 #[test]
@@ -128,7 +146,7 @@ fn r67_a_reader_that_comes_at_the_end_of_a_wanted_turn_gets_none() {
 #[test]
 fn r67_the_first_lock_shortens_the_pause_after_too_many_writers() {
     let mut table = with_turn_of_a(true);
-    let answers = Vec::from_iter((2..8).map(|client| table.request(ClientId(client), DIR, true, NOW)));
+    let answers = Vec::from_iter((2..20).map(|client| table.request(ClientId(client), DIR, true, NOW)));
     assert_eq!(answers.last(), Some(&Denied));
     table.remove(A, DIR);
     assert_eq!(table.request(B, DIR, true, NOW + SHORT_BACKOFF), Denied);
