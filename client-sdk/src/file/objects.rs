@@ -124,7 +124,10 @@ impl<'a> FileObjects<'a> {
     /// Writes `data` at `offset`. The end must lie below the placement's `max_size` (R23). The data are durable when
     /// this call returns. After an error, a part of the data may have been written.
     pub async fn write(&self, offset: u64, data: &Bytes) -> Result<()> {
-        let pieces = pieces(offset, data.len() as u64, self.placement.object_size);
+        let mut pieces = pieces(offset, data.len() as u64, self.placement.object_size).peekable();
+        if let Some(only) = pieces.next_if(|first| first.length == data.len() as u64) {
+            return self.write_piece(only, data).await;
+        }
         let writes = pieces.map(|piece| self.write_piece(piece, data));
         futures_util::stream::iter(writes).buffer_unordered(MAX_PARALLEL_REQUESTS).try_collect().await
     }
@@ -177,7 +180,8 @@ impl<'a> FileObjects<'a> {
     {
         loop {
             let token = *self.token.lock();
-            let result = waiting_for("an OSD", request(self.session.objects.with_token(token))).await;
+            // Each caller moves its future, so the large one of the request stays in a box.
+            let result = waiting_for("an OSD", Box::pin(request(self.session.objects.with_token(token)))).await;
             match (result, self.source) {
                 (Err(error), Some(source)) if error.reason == Reason::StaleEpoch => {
                     let needed = error.epoch.unwrap_or(0).max(token.epoch.saturating_add(1));

@@ -329,7 +329,7 @@ impl ObjectClient {
                 Err(error) => error,
             };
             let new = || Backoff::new(self.shared.map.clone(), self.shared.shutdown.clone());
-            backoff.get_or_insert_with(new).wait(&target, &error).await?;
+            Box::pin(backoff.get_or_insert_with(new).wait(&target, &error)).await?;
         }
     }
 

@@ -64,7 +64,7 @@ impl Objects {
         // A generation that no rank has signed is refused for that reason, also if no file could have it.
         let admission = match call {
             Err(error) if !matches!(claim.usage, Use::Write { .. }) => return Err(error),
-            _ => claim.check(&self.0.map, client).await?,
+            _ => Box::pin(claim.check(&self.0.map, client)).await?,
         };
         let mut call = call?;
         if let Admission::Expired(epoch) = admission {
@@ -85,8 +85,9 @@ impl Objects {
                 ((Answer::KeepFirst(object, seen), _), Use::Write { generation, .. }) => (object, seen, generation),
                 (answer, _) => return Ok(answer),
             };
-            let keeping =
-                Vintages::of(&self.0, Some(claim.object), claim.map_epoch)?.keep(object, seen, generation).await;
+            let vintages = Vintages::of(&self.0, Some(claim.object), claim.map_epoch)?;
+            // Without the box, the future of each write would have the size of this rare step.
+            let keeping = Box::pin(vintages.keep(object, seen, generation)).await;
             keeping.map_err(|error| if client.is_some() { without_store(error) } else { error })?;
         }
     }
@@ -98,7 +99,7 @@ impl Objects {
         let bytes = Work { written_bytes: request.data.len() as u64, ..Work::default() };
         let began = Instant::now();
         self.check_no_gap(client, claim, &request).await?;
-        let writing = self.mutate(client, claim, || check::write(&self.0.view().map, request.clone()));
+        let writing = std::pin::pin!(self.mutate(client, claim, || check::write(&self.0.view().map, request.clone())));
         let copies = self.0.view().map.pools.get(&PoolId(claim.object.pool)).map_or(1, |pool| pool.size);
         let answer = self.0.space.pace(bytes.written_bytes, copies, &self.0.disk.commits, writing).await?;
         self.0.activity.count_transfer("write", session, bytes, began.elapsed());

@@ -60,7 +60,7 @@ impl Objects {
         let ObjectId { pool, ino, index, .. } = claim.object;
         while map.is_object_in_doubt(PoolId(pool), Ino(ino), index, request.losses_before) {
             let stat = StatRequest { object: request.object, map_epoch: map.epoch.0, ..StatRequest::default() };
-            let (Answer::Stat(found), _) = self.run(client, claim, check::stat(&map, &stat)).await? else {
+            let (Answer::Stat(found), _) = Box::pin(self.run(client, claim, check::stat(&map, &stat))).await? else {
                 return Err(Error::from_tonic(&mismatch()));
             };
             // The placement group itself refuses a write from before a truncation.
