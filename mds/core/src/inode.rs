@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use pando_proto::generation::latest;
 use pando_proto::mds::{
-    Attr, BodyRecord, DataHome, DentryRecord, FileKind, InodeRecord, Origin, Placement, SharedObjects,
+    Attr, BodyRecord, ContentId, DataHome, DentryRecord, FileKind, InodeRecord, Origin, Placement, SharedObjects,
 };
 use pando_proto::{Error, Ino, MAX_NAME_BYTES, MAX_PATH_BYTES, Reason};
 use prost::Message;
@@ -168,6 +168,18 @@ pub(crate) fn placement(inode: &Inode) -> Option<Placement> {
         losses_before: crate::object_history::losses_before(inode),
         // The shell has the map of the losses.
         spared_until: 0,
+    })
+}
+
+/// Returns the identity of the bytes of a file (R136).
+pub(crate) fn content_id(ino: Ino, inode: &Inode) -> Option<ContentId> {
+    if !is_file(inode) || inode.size == 0 || inode.is_being_written || lost_bytes(inode).is_some() {
+        return None;
+    }
+    let size = inode.size;
+    Some(match inode.origin.as_deref() {
+        Some(&Origin { ino, version: version @ 1.., ctime, .. }) => ContentId { ino, version, ctime, size },
+        _ => ContentId { ino: ino.0, version: inode.version, ctime: inode.ctime, size },
     })
 }
 

@@ -14,7 +14,7 @@ use pando_proto::mds::{CloseResponse, OperationResult};
 
 use crate::Namespace;
 use crate::api::{Context, Outcome};
-use crate::inode::Inode;
+use crate::inode::{Inode, in_objects};
 use crate::interrupt::OpResult;
 use crate::view::View;
 
@@ -30,6 +30,13 @@ pub(crate) enum WriterEnd {
     Unknown,
     /// The session has ended with the handle open.
     Killed,
+}
+
+impl WriterEnd {
+    /// Returns true if the version of a file has to rise. A handle from a rank of release 0.4 has set no mark.
+    fn concerns(self, inode: &Inode) -> bool {
+        inode.is_being_written || self == Self::Killed && in_objects(inode) && inode.origin.is_none()
+    }
 }
 
 /// The marked files that have lost a writer, and whose inodes do not show that yet.
@@ -57,7 +64,7 @@ impl EndedWriters {
 impl Namespace {
     /// Notes the end of a handle for writes.
     pub(crate) fn note_writer_end(&mut self, ino: Ino, end: WriterEnd) {
-        if self.config.marks_writers && self.cache.peek_inode(ino).is_none_or(|inode| inode.is_being_written) {
+        if self.config.marks_writers && self.cache.peek_inode(ino).is_none_or(|inode| end.concerns(inode)) {
             self.ended_writers.add(ino, end);
         }
     }
@@ -97,7 +104,7 @@ fn settle(view: &mut View<'_>, ino: Ino) -> OpResult<()> {
     let Some(inode) = view.try_inode(ino)? else { return Ok(()) };
     // Nobody can use a file that has neither a name nor a handle.
     let is_unused = inode.dead && !view.ns.handles.is_open(ino);
-    if view.owner(ino)?.is_some() || is_unused || !inode.is_being_written {
+    if view.owner(ino)?.is_some() || is_unused || !end.concerns(&inode) {
         return Ok(());
     }
     crate::data::check_writable(view, ino)?;

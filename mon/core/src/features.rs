@@ -78,6 +78,8 @@ pub enum Feature {
     Indexes,
     /// Ranks list clones, remove those that have ended, and watch snapshots for changes (R128, R129).
     Workspaces,
+    /// Ranks change the content id of a file before any of its bytes (R110, R136).
+    ContentIds,
 }
 
 impl Feature {
@@ -118,7 +120,8 @@ impl Feature {
             | Self::WholePaths
             | Self::MountedPaths
             | Self::Indexes
-            | Self::Workspaces => 3,
+            | Self::Workspaces
+            | Self::ContentIds => 3,
         }
     }
 }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lru::LruCache;
 use pando_proto::mds::{
-    Acquire, Attr, FileKind, Grant, InodeRecord, LeasedInode, LogEntry, MissedChanges, Placement, WantedRecords,
+    Acquire, Attr, ContentId, FileKind, Grant, InodeRecord, LeasedInode, LogEntry, MissedChanges, Placement,
+    WantedRecords,
 };
 use pando_proto::{ClientId, Error, Ino};
 
@@ -186,6 +187,21 @@ impl LeasedCopy {
             Slot::Present(data) => Some(data.clone()),
             Slot::Absent | Slot::Unknown => None,
         }
+    }
+
+    /// Returns the content id of a file whose changes are all durable (R136).
+    pub fn content_id(&self, ino: Ino) -> Option<ContentId> {
+        if self.has_pending_change(ino) { None } else { inode::content_id(ino, self.peek_inode(ino)?) }
+    }
+
+    /// Takes the body of an inline file from another source than the rank. Returns false if the file has changed.
+    pub fn install_body(&mut self, ino: Ino, id: ContentId, data: Bytes) -> bool {
+        let Some(inode) = self.peek_inode(ino) else { return false };
+        if self.content_id(ino) != Some(id) || inode::in_objects(inode) {
+            return false;
+        }
+        let (record, _) = inode::encode_body(inode.inline_version, data);
+        self.install_records(Fetched::Record(Key::Body(ino), Some(record))).is_ok()
     }
 
     /// Keeps the inode and body of a file in the copy until [`unpin`](Self::unpin).

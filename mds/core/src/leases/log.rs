@@ -168,7 +168,7 @@ fn report_objects(view: &mut View<'_>, request: &ObjectsWritten) -> OpResult<()>
     let is_known = (2..=2 * MAX_WRITTEN_RANGES).contains(&request.ranges.len());
     let ranges = ranges_in(if is_known { &request.ranges } else { &[0, u64::MAX] });
     data::set_size_and_holes(&mut inode, before.0.max(request.size), request.written, ranges);
-    if before != (inode.size, inode.hole_bytes, inode.object_history.clone()) {
+    if request.raises_version || before != (inode.size, inode.hole_bytes, inode.object_history.clone()) {
         inode.version += 1;
         view.put_inode(ino, Arc::new(inode));
     }

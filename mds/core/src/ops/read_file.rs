@@ -3,7 +3,7 @@
 use pando_proto::Errno;
 use pando_proto::mds::{ReadFileRequest, ReadFileResponse};
 
-use crate::inode::{in_objects, is_dir, is_file, is_symlink};
+use crate::inode::{content_id, in_objects, is_dir, is_file, is_symlink};
 use crate::interrupt::OpResult;
 use crate::permission::{Credentials, READ};
 use crate::resolve::{Tree, find};
@@ -28,6 +28,7 @@ pub(crate) fn run(tree: &mut impl Tree, request: &ReadFileRequest) -> OpResult<R
         attr: Some(tree.attr(ino, &inode)),
         placement: tree.placement(who, ino, &inode),
         body,
+        content: content_id(ino, &inode),
         in_snapshot: tree.path_in_snapshot(ino),
     })
 }

@@ -4,7 +4,7 @@ use pando_proto::Errno;
 use pando_proto::mds::{DirEntry, ReaddirRequest, ReaddirResponse};
 
 use super::flag;
-use crate::inode::{Dentry, Inode, in_objects, is_dir, is_file};
+use crate::inode::{Dentry, Inode, content_id, in_objects, is_dir, is_file};
 use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::permission::{Credentials, EXECUTE, READ};
 use crate::resolve::{Tree, find};
@@ -78,7 +78,7 @@ fn list(tree: &mut impl Tree, request: &ReaddirRequest, dir: Ino, inode: &Inode)
 }
 
 fn entry_without_attr(name: Bytes, dentry: Dentry) -> DirEntry {
-    DirEntry { name, ino: dentry.ino.0, kind: dentry.kind as i32, attr: None, placement: None, body: None }
+    DirEntry { name, ino: dentry.ino.0, kind: dentry.kind as i32, ..DirEntry::default() }
 }
 
 /// Reads an entry with its attributes, and its body if the caller wants it. `room` is the number of bytes that bodies may
@@ -100,10 +100,12 @@ fn entry_with_attr(
     } else {
         None
     };
+    let content = if request.want_content_ids && who.may(&inode, READ) { content_id(dentry.ino, &inode) } else { None };
     Ok(DirEntry {
         attr: Some(tree.attr(dentry.ino, &inode)),
         placement: tree.placement(who, dentry.ino, &inode),
         body,
+        content,
         ..entry_without_attr(name, dentry)
     })
 }

@@ -3,17 +3,18 @@
 use bytes::Bytes;
 use pando_proto::Ino;
 use pando_proto::generation::vintage_of;
-use pando_proto::mds::{DataHome, FileKind, Origin, Taker};
+use pando_proto::mds::{ContentId, DataHome, FileKind, Origin, Taker};
 
 use crate::data::clear_privileges;
-use crate::inode::{Inode, S_ISGID, in_objects, is_dir, is_file};
+use crate::inode::{Inode, S_ISGID, content_id, in_objects, is_dir, is_file};
 use crate::permission::{Credentials, EXECUTE, READ};
 use crate::repair::{lost_bytes, lost_inode};
 
 /// Returns a new inode without a name that shares the content of an inode in a snapshot. An inode that has an origin
 /// passes that on, so origins form no chains.
 pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
-    let own = Origin { snapshot, ino: ino.0, ..Origin::default() };
+    let ContentId { version, ctime, .. } = content_id(ino, &inode).unwrap_or_default();
+    let own = Origin { snapshot, ino: ino.0, version, ctime, ..Origin::default() };
     let origin = match &inode.origin {
         // A directory that is half filled counts as unfilled.
         Some(origin) => Some(Origin {

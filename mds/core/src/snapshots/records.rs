@@ -26,6 +26,14 @@ const PAGE_VERSIONS: usize = 1024;
 pub(super) type Entry = (Bytes, Ino, Inode);
 type NamedDentry = (Bytes, DentryRecord);
 
+/// Returns the inode of a version. Under release 0.4, a killed writer may have changed the objects of the living file,
+/// and not its content id. So such a version gets the mark, and passes no id on (R136).
+fn earlier_inode(version: VersionRecord) -> Option<Inode> {
+    let mut inode = version.inode?;
+    inode.is_being_written |= !version.keeps_content_id && crate::inode::in_objects(&inode);
+    Some(inode)
+}
+
 /// The snapshot with this number.
 #[derive(Clone, Copy)]
 pub(crate) struct AtSnapshot(pub u32);
@@ -45,7 +53,7 @@ impl AtSnapshot {
         }
         let page = excerpt.page(Scan::new(ino.shard(), Key::versions_from(ino, self.0), 1))?;
         let version = page.records.first().map(|(_, value)| decode_copy::<VersionRecord>(value)).transpose()?;
-        let inode = version.and_then(|version| version.inode).filter(|inode| self.has_seen(inode.stamp));
+        let inode = version.and_then(earlier_inode).filter(|inode| self.has_seen(inode.stamp));
         Ok(Arc::new(inode.map_or_else(|| lost_inode(FileKind::Directory), after_clearing)))
     }
 

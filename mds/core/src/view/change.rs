@@ -42,7 +42,13 @@ impl View<'_> {
             let generation = with_vintage(inode.generation, vintage_of(inode.generation).saturating_sub(1));
             let earlier = Some(Inode { generation, ..inode.clone() });
             let subtree = if readers.tops.is_empty() { self.ns.config.subtree.0 } else { 0 };
-            let version = VersionRecord { inode: earlier, readers: Some(*readers), subtree, ..Default::default() };
+            let version = VersionRecord {
+                inode: earlier,
+                readers: Some(*readers),
+                subtree,
+                keeps_content_id: true,
+                ..Default::default()
+            };
             mark_watched(&mut self.records, &self.ns.coverage, ino, &version);
             inode.stamp = inode.stamp.max(self.ns.coverage.stamp);
             self.put_record(Key::Version(ino, VersionKind::Until(inode.stamp)), Some(encode(&version)));
@@ -82,8 +88,13 @@ impl View<'_> {
                 }
                 // R120: if the readers are not known, the place of the file decides for which quotas it counts.
                 let subtree = if readers.tops.is_empty() { self.ns.config.subtree.0 } else { 0 };
-                let version =
-                    VersionRecord { inode: Some(earlier), readers: Some(readers), subtree, ..Default::default() };
+                let version = VersionRecord {
+                    inode: Some(earlier),
+                    readers: Some(readers),
+                    subtree,
+                    keeps_content_id: true,
+                    ..Default::default()
+                };
                 // A file in remains may have a further name that a path leads to.
                 if self.unseen == Unseen::Nothing || is_linked(stored) {
                     mark_watched(&mut self.records, coverage, staged.ino, &version);

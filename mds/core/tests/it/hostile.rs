@@ -134,7 +134,7 @@ proptest! {
             let action = match kind {
                 0 => Some(Action::StoreBody(StoreBody { ino, data: vec![7; a as usize % 300_000].into() })),
                 1 => Some(Action::ReserveObjects(ReserveObjects { ino, size: a, continues: b % 2 == 0 })),
-                2 => Some(Action::ObjectsWritten(ObjectsWritten { ino, size: a, written: b, ranges: vec![a, b, b] })),
+                2 => Some(Action::ObjectsWritten(ObjectsWritten { ino, size: a, written: b, ranges: vec![a, b, b], raises_version: a < b })),
                 3 => Some(Action::GetPlacement(ino)),
                 4 => Some(Action::TakeInos(a as u32)),
                 5 => Some(Action::Operation(Operation { op: Some(write_file(&format!("{a}"), b"x")) })),

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use pando_mds_core::Config;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{CloseRequest, InodeRecord, SizeReport};
+use pando_proto::mds::operation_result::Result as Reply;
+use pando_proto::mds::{CloseRequest, InodeRecord, ReadFileRequest, SizeReport};
 use pando_proto::{ClientId, Ino};
 use proptest::prelude::*;
 
@@ -76,6 +77,22 @@ fn r110_after_a_takeover_a_read_settles_the_file_when_the_grace_period_ends() {
     rig.ns.end_grace();
     let after = settled(&mut rig, ino);
     assert!(!after.is_being_written && after.version > before.version && after.ctime > before.ctime);
+}
+
+#[test]
+fn r136_a_file_has_no_content_id_beside_a_writer_and_a_new_one_after_it() {
+    let (mut rig, ino, _) = closed_file();
+    let id_of = |rig: &mut Rig| {
+        settled(rig, ino);
+        let request = ReadFileRequest { target: at("f"), ..Default::default() };
+        let Ok(Reply::ReadFile(reply)) = rig.run_as(ClientId(2), Op::ReadFile(request)) else { panic!() };
+        reply.content
+    };
+    let before = id_of(&mut rig).unwrap();
+    rig.open("f", 1, W);
+    assert_eq!(id_of(&mut rig), None);
+    rig.ok(close(1));
+    assert_ne!(id_of(&mut rig).unwrap(), before);
 }
 
 #[test]

@@ -90,6 +90,7 @@ impl Forest {
         if let Some((Reply::ReadFile(reply), expected)) = found {
             let attr = reply.attr.unwrap();
             assert_eq!(self.content(&attr, reply.placement, reply.body.as_ref()), expected, "I10: {source:?} {path}");
+            self.note_content(reply.content, &expected);
             self.note_token(&attr, reply.placement, expected);
         }
         self.list(source, step, path);
@@ -158,7 +159,8 @@ impl Forest {
         let (dir, expected) = loop {
             let after = entries.last().map_or(Bytes::new(), |last| last.name.clone());
             let limit = u32::from(x % 5);
-            let request = ReaddirRequest { after, limit, want_attrs, want_bodies, ..Default::default() };
+            let request =
+                ReaddirRequest { after, limit, want_attrs, want_bodies, want_content_ids: true, ..Default::default() };
             let op = |caller, target| Op::Readdir(ReaddirRequest { caller, target, ..request });
             let listing = |model: &Model| Ok((model.find(uid, path, true)?, model.list(uid, path)?));
             let Some((Reply::Readdir(page), expected)) = self.read((source, step, path), op, listing) else {
@@ -176,6 +178,7 @@ impl Forest {
         let model = self.model_of(source);
         // Without search permission, a listing contains only names.
         let has_attrs = model.may(uid, dir, 1) && (want_attrs || want_bodies);
+        let mut contents = Vec::new();
         for entry in &entries {
             let id = model.node(dir).names[&text(&entry.name)];
             let is_root = source == Source::Living && self.is_root(id);
@@ -188,6 +191,11 @@ impl Forest {
             let body = (want_bodies && is_inline && may_read).then(|| &model.node(id).data[..]);
             assert_eq!(entry.body.as_deref(), body, "I10: {entry:?} in `{path}`");
             assert!(source == Source::Living || may_read || entry.placement.is_none());
+            let has_content = may_read && entry.kind() == FileKind::File;
+            contents.push((entry.content, if has_content { model.node(id).data.clone() } else { Vec::new() }));
+        }
+        for (id, content) in contents {
+            self.note_content(id, &content);
         }
         entries
     }

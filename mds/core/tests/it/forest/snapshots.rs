@@ -61,6 +61,8 @@ pub struct Snapshots {
     pub identity: Option<Rc<dyn Identity>>,
     slow_read: Option<SlowRead>,
     tokens: Vec<HeldToken>,
+    /// The bytes that were seen under each content id.
+    contents: BTreeMap<String, Vec<u8>>,
 }
 
 pub fn change_of(change: Change) -> Command {
@@ -323,6 +325,13 @@ impl Forest {
             let epoch = self.served[&super::ROOT_SUBTREE].map.epoch;
             self.snapshots.tokens.push(HeldToken { epoch, placement, content });
         }
+    }
+
+    /// Checks that a content id has never stood for other bytes.
+    pub fn note_content(&mut self, id: Option<ContentId>, content: &[u8]) {
+        assert_eq!(id.map_or(0, |id| id.size), content.len() as u64, "R136");
+        let known = self.snapshots.contents.entry(format!("{id:?}")).or_insert_with(|| content.to_vec());
+        assert_eq!(known, content, "R136: {id:?}");
     }
 
     /// Reads with all tokens that have not expired.
