@@ -8,6 +8,7 @@ import json
 import sys
 from pathlib import Path
 
+from .caches import Caches
 from .clones import Clones
 from .datasets import Datasets
 from .features import Features
@@ -23,6 +24,7 @@ GROUPS: dict[str, type[Work]] = {
     **dict.fromkeys(["clones", "workspaces", "builds"], Clones),
     **dict.fromkeys(["job", "costs", "promotions"], Jobs),
     **dict.fromkeys(["threads", "frozen"], Datasets),
+    **dict.fromkeys(["epochs", "cached", "crowd"], Caches),
     **dict.fromkeys(["teams", "stores", "failover", "revocation", "volumes"], Features),
 }
 # The programs and files that a group needs, each with its Debian package.

@@ -81,6 +81,7 @@ class Pando(System):
         tools = {
             "pando": [str(self.program), "--mons", self.mons, *admin],
             "mount": [str(self.program), "--mons", self.mons, "mount"],
+            "cached_mount": [str(self.program), "--mons", self.mons, *admin, "mount", "-ocache_dir=cache", "/"],
             "target": [f"--target=pando:{self.mons}", *admin],
         }
         if self.credentials:
@@ -155,7 +156,11 @@ class JuiceFs(System):
     PORTS = MappingProxyType({"metadata": 6379, "objects": 6380})
 
     def tools(self) -> dict[str, list[str]]:
-        return {"clone": ["juicefs", "clone", "--preserve"]}
+        metadata = f"redis://127.0.0.1:{self.PORTS['metadata']}/0"
+        return {
+            "clone": ["juicefs", "clone", "--preserve"],
+            "cached_mount": ["juicefs", "mount", "--foreground", "--no-usage-report", "--cache-dir=cache", metadata],
+        }
 
     def version(self) -> str:
         return f"JuiceFS {run('juicefs', 'version').split()[2].split('+')[0]}"

@@ -72,7 +72,8 @@ def metric_total(addresses: Iterable[str], metric: str, operation: str = "") -> 
     """Returns the sum of a counter in some processes, for one operation or for all."""
     lines = [line for address in addresses for line in page(address, "metrics").splitlines()]
     label = f'operation="{operation}"' if operation else ""
-    return sum(float(line.split()[-1]) for line in lines if line.startswith(metric + "{") and label in line)
+    starts = (metric + "{", metric + " ")
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(starts) and label in line)
 
 
 def check(is_right: bool, subject: object) -> None:
@@ -236,8 +237,8 @@ class Work:
             run("rm", "-rf", self.b / "removed")
             sync_directory(self.b)
 
-    def creates(self, row: str, callers: Sequence[tuple[Path, str]], size: int, fsync: bool = False) -> None:
-        """Lets a process for each mount and directory in `callers` create files for a fixed time."""
+    def creates(self, row: str, callers: Sequence[tuple[Path, str]], size: int, fsync: bool = False) -> int:
+        """Lets a process for each mount and directory in `callers` create files for a fixed time. Counts them."""
         data = random.Random(SEED).randbytes(size)
         for mount, name in callers:
             (mount / name).mkdir(exist_ok=True)
@@ -251,6 +252,7 @@ class Work:
             last = counts[caller] - 1
             path = (self.b if mount == self.a else self.a) / name / f"{caller}-{last}"
             check(path.read_bytes() == numbered(data, caller << 32 | last), path)
+        return sum(counts)
 
     def synced(self) -> None:
         self.creates("create+fsync 1 KiB, 1 caller", [(self.a, "alone")], 1024, fsync=True)
