@@ -115,8 +115,8 @@ pub enum Command {
     Csi(CsiCommand),
     /// Read trees on a mount in parallel, so that later programs find them in its caches.
     ///
-    /// The contents stay in the page cache of this machine, as far as its memory lasts. The command follows no symlink
-    /// inside a tree, and stays on the mount.
+    /// The contents stay in the page cache of this machine, as far as its memory lasts, and in the `cache_dir` of the
+    /// mount. The command follows no symlink inside a tree, and stays on the mount.
     Warm(WarmArgs),
     /// Measure how fast a mount is, beside a local directory.
     Bench(BenchArgs),

@@ -1,14 +1,17 @@
 //! [`ClientBuilder`]: the settings of a client.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use pando_disk_cache::{ContentStore, DiskCache};
 use pando_mon_client::MonClient;
+use pando_proto::Errno;
 use pando_proto::mds::Caller;
 use pando_rpc::tls::TlsNet;
 use pando_rpc::{Clock, Net, Shutdown, SystemClock, TcpNet};
 
+use crate::disk::SessionDisk;
 use crate::session::Session;
 use crate::{Client, Error, ReconnectingClient, Result};
 
@@ -42,6 +45,9 @@ pub struct ClientBuilder {
     mounted_path: PathBuf,
     wants_reduced_map: bool,
     data_threads: usize,
+    cache_dir: Option<(PathBuf, Option<u64>)>,
+    /// The open disk cache. The later sessions of a reconnecting client share it.
+    store: Arc<OnceLock<Arc<dyn ContentStore>>>,
 }
 
 impl ClientBuilder {
@@ -54,6 +60,8 @@ impl ClientBuilder {
             mounted_path: PathBuf::new(),
             wants_reduced_map: false,
             data_threads: 0,
+            cache_dir: None,
+            store: Arc::default(),
             caller: Caller::default(),
             deadline: DEFAULT_DEADLINE,
             connect_limit: None,
@@ -115,6 +123,22 @@ impl ClientBuilder {
         self
     }
 
+    /// Keeps the contents that the client reads in a local directory, which other processes may share. Reads by path use
+    /// it for files in objects, and a [`Cache`](crate::Cache) for all files. Without `bytes`, the cache keeps its size, or
+    /// begins with 10 GiB. [`connect`](Self::connect) fails with EINVAL for a directory that others can write to.
+    pub fn cache_dir(mut self, dir: impl Into<PathBuf>, bytes: Option<u64>) -> Self {
+        self.cache_dir = Some((dir.into(), bytes));
+        self.store = Arc::default();
+        self
+    }
+
+    /// Uses an open disk cache, or a simulated one. This call is internal to Pando.
+    #[doc(hidden)]
+    pub fn content_store(mut self, store: Arc<dyn ContentStore>) -> Self {
+        self.store = Arc::new(store.into());
+        self
+    }
+
     /// Replaces TCP by another network, for simulations.
     pub fn net(mut self, net: Arc<dyn Net>) -> Self {
         self.net = net;
@@ -135,8 +159,17 @@ impl ClientBuilder {
             let help = "no mon was named: give at least one address of the form host:port";
             return Err(Error::new(pando_proto::Reason::InvalidRequest, help));
         }
+        let mut identity = Vec::new();
         if let Some(path) = &self.credential {
-            self.net = Arc::new(TlsNet::open(self.net, path)?);
+            let net = TlsNet::open(self.net, path)?;
+            identity = net.lasting_identity();
+            self.net = Arc::new(net);
+        }
+        if let Some((dir, bytes)) = &self.cache_dir
+            && self.store.get().is_none()
+        {
+            let opened = DiskCache::open(dir, *bytes, None).await;
+            let _ = self.store.set(opened.map_err(|error| Error::with_message(Errno::EINVAL, error.to_string()))?);
         }
         let mon =
             MonClient::new(Arc::clone(&self.net), self.mons)?.with_limit(self.connect_limit.unwrap_or(self.deadline));
@@ -144,7 +177,9 @@ impl ClientBuilder {
         let (client, map) = mon.register_mount(&self.description, mounted_path, self.wants_reduced_map).await?;
         let shutdown = Shutdown::default();
         let map = mon.watch(map, shutdown.clone());
-        let session = Session::new(client, self.net, self.clock, map, Some(mon), shutdown);
+        let mut session = Session::new(client, self.net, self.clock, map, Some(mon), shutdown);
+        session.disk =
+            self.store.get().map(|store| SessionDisk::new(Arc::clone(store), &identity, session.map.clone()));
         session.objects.allow_data_threads(self.data_threads);
         let client = Client::new(session, self.caller, self.deadline);
         client.session().spawn_background();

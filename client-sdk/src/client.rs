@@ -131,6 +131,14 @@ impl Client {
     /// Errors: the mons cannot be reached. The session then ends by its timeout.
     pub async fn close(self) -> Result<()> {
         self.guard.session.shutdown.stop();
+        let ended = self.end_at_mons().await;
+        if let Some(disk) = &self.guard.session.disk {
+            disk.store.flush().await;
+        }
+        ended
+    }
+
+    async fn end_at_mons(&self) -> Result<()> {
         if let Some(mon) = &self.guard.session.mon {
             mon.end_session(self.guard.session.client, false).await?;
         }

@@ -43,6 +43,7 @@
 mod builder;
 mod cache;
 mod client;
+mod disk;
 mod error;
 mod file;
 mod ops;

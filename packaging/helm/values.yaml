@@ -39,6 +39,11 @@ tolerations:
 # The controller runs on one of these nodes. It needs tolerations if all of them have taints.
 controllerTolerations: []
 
+# A cache of file contents on each node, for all its volumes. `path` is a directory of the node; "" means no cache.
+diskCache:
+  path: ""
+  size: 10Gi
+
 resources:
   controller: {requests: {cpu: 10m, memory: 64Mi}}
   node: {requests: {cpu: 10m, memory: 32Mi}}

@@ -85,6 +85,16 @@ impl TlsNet {
         Ok(Self { below, file: Arc::new(CredentialFile::open(path)?), revocations: watch::Sender::default() })
     }
 
+    /// Returns the name of the credential and the keys of its authorities. A renewal keeps both.
+    pub fn lasting_identity(&self) -> Vec<u8> {
+        let credential = self.file.current();
+        let mut identity = format!("{}\0", credential.identity.name).into_bytes();
+        for authority in &credential.authorities.roots {
+            identity.extend_from_slice(&authority.subject_public_key_info);
+        }
+        identity
+    }
+
     /// Checks that the credential is that of a daemon. `osd.NAME` stands for the name of any OSD.
     pub(crate) fn check_daemon(&self, name: &str) -> Result<(), Error> {
         let credential = self.file.current();

@@ -36,6 +36,12 @@ pub enum CsiCommand {
         /// The directory for the credentials of the mounts. It should be in memory.
         #[arg(long, value_name = "DIR", default_value = "/run/pando-csi")]
         credentials_dir: PathBuf,
+        /// The directory of a disk cache for all mounts.
+        #[arg(long, value_name = "DIR")]
+        cache_dir: Option<String>,
+        /// The size of that cache.
+        #[arg(long, value_name = "SIZE", requires = "cache_dir", value_parser = super::mount::parse_cache_bytes)]
+        cache_dir_bytes: Option<u64>,
     },
 }
 

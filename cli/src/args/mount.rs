@@ -20,7 +20,7 @@ pub struct MountArgs {
     /// Options separated by commas: `ro`, `allow_other`, `sync`, `sync_close`, `nosuid`, `noexec`, `nodev`, `nospin`, `reflink`,
     /// `subdir=PATH`, `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`, `wait[=DURATION]`, `credential=FILE`,
     /// `http=HOST:PORT`, `http_name=HOST`, `http_cert=FILE`, `log_file=PATH`, `guard`, `stop_wait=DURATION`, `df_shared`,
-    /// `data_threads=COUNT`, `remount`.
+    /// `data_threads=COUNT`, `cache_dir=DIR`, `cache_dir_bytes=SIZE`, `remount`.
     #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Return when the file system is mounted, and serve it in the background.
@@ -99,8 +99,13 @@ const DEFAULT_CACHE: &str = "256M";
 /// Smallest memory with which a mount can cache a directory.
 const MIN_CACHE_BYTES: u64 = 16 << 20;
 
-fn parse_cache_bytes(text: &str) -> Result<u64, String> {
+pub(super) fn parse_cache_bytes(text: &str) -> Result<u64, String> {
     size::within(1, MIN_CACHE_BYTES..=u64::MAX)(text)
+}
+
+/// Returns an absolute path, because a mount leaves its working directory.
+fn parse_cache_dir(text: &str) -> Result<PathBuf, String> {
+    std::path::absolute(path::expand_home(text.as_ref())?).map_err(|_| "give a path, like /var/cache/pando".to_owned())
 }
 
 /// Reads `LOCAL[:CLUSTER]`. The default for the number in the cluster is `own`.
@@ -122,6 +127,7 @@ fn only_mons(source: &str) -> Option<&str> {
 
 /// Replaces the flags of daemons in a message by the options of a mount.
 pub fn as_mount_options(message: &str) -> String {
+    let message = message.replace(" (port 0 takes a free one)", "");
     message.replace("--http-", "-o http_").replace("--http ", "-o http=").replace("--http", "-o http")
 }
 
@@ -162,6 +168,10 @@ impl MountArgs {
                 ("allow_other", "") => options.allow_other = true,
                 ("idmap", "") => options.allows_idmap = true,
                 ("cache_bytes", size) => options.cache.bytes = parse_cache_bytes(size).map_err(in_option)?,
+                ("cache_dir", dir) => options.cache_dir = Some(parse_cache_dir(dir).map_err(in_option)?),
+                ("cache_dir_bytes", size) => {
+                    options.cache_dir_bytes = Some(parse_cache_bytes(size).map_err(in_option)?)
+                }
                 ("data_threads", count) => options.data_threads = Some(parse_data_threads(count).map_err(in_option)?),
                 ("uid", ids) => options.uids.0.push(parse_ids(ids, rustix::process::geteuid().as_raw())?),
                 ("gid", ids) => options.gids.0.push(parse_ids(ids, rustix::process::getegid().as_raw())?),
@@ -184,6 +194,9 @@ impl MountArgs {
         options.http = http.parse(0).map_err(|cause| as_mount_options(&cause))?;
         if options.http.as_ref().is_some_and(|http| http.listen.port() == 0) {
             return Err("the mount option `http` needs a port, like http=127.0.0.1:7190".to_owned());
+        }
+        if options.cache_dir_bytes.is_some() && options.cache_dir.is_none() {
+            return Err("the option `cache_dir_bytes` needs a directory: add cache_dir=DIR".to_owned());
         }
         if options.allows_idmap && (!options.allow_other || options.maps_ids()) {
             return Err("the option `idmap` needs `allow_other`, and excludes `uid` and `gid`".to_owned());
@@ -274,7 +287,18 @@ mod tests {
         assert_eq!((options.uids.0, options.gids.0), (vec![(1, 2), (3, 4)], vec![(5, 6)]));
         assert_eq!((options.cache.bytes, options.cache.writes_back), (1 << 30, false));
         assert_eq!(args.mons_and_path().1, PathBuf::from("/a/b"));
-        for bad in ["uid=me", "gid=1:", "cache_bytes=1", "subdir", "ro=1", "wait=soon", "log_file", "idmap"] {
+        for bad in [
+            "uid=me",
+            "gid=1:",
+            "cache_bytes=1",
+            "subdir",
+            "ro=1",
+            "wait=soon",
+            "log_file",
+            "idmap",
+            "cache_dir",
+            "cache_dir_bytes=1G",
+        ] {
             assert!(parse(&["/", "/mnt", "-o", bad]).mount_options().is_err(), "{bad}");
         }
     }

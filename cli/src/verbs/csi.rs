@@ -18,8 +18,10 @@ pub async fn run(session: &Session, command: CsiCommand) -> Result<(), Failure> 
             let options = NodeOptions { node_id, mons: session.mons(), socket, mounter, registration: register };
             until(stop, async { pando_csi::run_node(options).await.map_err(local) }).await
         }
-        CsiCommand::Mounter { socket, credentials_dir } => {
-            pando_csi::run_mounter(&socket, credentials_dir, session.call_limit(), stop).await.map_err(local)
+        CsiCommand::Mounter { socket, credentials_dir, cache_dir, cache_dir_bytes } => {
+            let mut options = Vec::from_iter(cache_dir.map(|dir| format!("cache_dir={dir}")));
+            options.extend(cache_dir_bytes.map(|bytes| format!("cache_dir_bytes={bytes}")));
+            pando_csi::run_mounter(&socket, credentials_dir, options, session.call_limit(), stop).await.map_err(local)
         }
     }
 }

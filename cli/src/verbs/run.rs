@@ -8,6 +8,7 @@
 //! 1. The server sends its id in `/proc`, and the path of the clone. A zero byte ends each.
 //! 2. The front sends a line with the process id of the program.
 //! 3. The front sends the line `succeeded` or `failed`. If it goes away instead, the server kills the program.
+//! 4. The server sends `succeeded` if it has, and closes its outputs. A hanging cache disk may keep its process from ending.
 
 mod front;
 mod namespaces;
@@ -30,17 +31,19 @@ const SUCCEEDED: &str = "succeeded";
 const OWN_FAILURE: u8 = 125;
 
 pub fn run(session: Result<Session, Failure>, args: &RunArgs) -> ExitCode {
+    let is_server = std::env::var_os(SERVER_VARIABLE).is_some();
     let outcome = session.and_then(|session| {
         let at = mount_point(&session, args)?;
-        match std::env::var_os(SERVER_VARIABLE) {
-            Some(_) => server::run(&session, args, &at).map(|()| 0),
-            None => front::run(args, &at),
-        }
+        if is_server { server::run(&session, args, &at).map(|()| 0) } else { front::run(args, &at) }
     });
-    ExitCode::from(outcome.unwrap_or_else(|failure| {
+    let code = outcome.unwrap_or_else(|failure| {
         failure.print_with_code(OWN_FAILURE);
         OWN_FAILURE
-    }))
+    });
+    if is_server {
+        server::announce_end(code == 0);
+    }
+    ExitCode::from(code)
 }
 
 /// Returns the absolute path of `--at`, if it can be used.

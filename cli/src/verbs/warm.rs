@@ -1,5 +1,6 @@
-//! `pando warm`: reads trees on a mount, so that its caches have them. JSON: `files`, `bytes`.
+//! `pando warm`: reads trees on a mount, so that its caches have them. JSON: `files`, `bytes`, `dropped_bytes`.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use pando_fuse::MountEntry;
 use pando_rpc::ParallelWalk;
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{Advice, Mode, OFlags};
 use serde_json::json;
 
 use crate::args::WarmArgs;
@@ -42,11 +43,13 @@ pub async fn run(args: WarmArgs, is_json: bool) -> Result<(), Failure> {
     for path in args.paths.iter().rev() {
         jobs.push(first_job(path, &progress)?);
     }
+    let dropped_before = dropped_bytes(&args.paths);
+    let fills_disk = dropped_before.is_some();
     let mut failures = Failures::default();
     // The newest job goes first. So the files of a directory are read while the mount has their inodes.
     let mut walk = ParallelWalk::new(MAX_PARALLEL_JOBS, jobs, |job| {
         let progress = progress.clone();
-        tokio::task::spawn_blocking(move || job.run(&progress))
+        tokio::task::spawn_blocking(move || job.run(&progress, fills_disk))
     });
     while let Some(found) = walk.next().await {
         let found = found.map_err(|error| Failure::Local(error.to_string()))?;
@@ -60,12 +63,28 @@ pub async fn run(args: WarmArgs, is_json: bool) -> Result<(), Failure> {
     }
     progress.clear();
     let (files, bytes) = progress.done();
+    let dropped = dropped_before.and_then(|before| Some(dropped_bytes(&args.paths)?.saturating_sub(before)));
+    if let Some(dropped @ 1..) = dropped {
+        pando_rpc::complain!(
+            "pando: warning: the disk cache has not kept about {} MiB: raise `cache_dir_bytes`, unless the log of the \
+             mount names another cause",
+            dropped.div_ceil(1 << 20)
+        );
+    }
     output::line(if is_json {
-        json!({ "files": files, "bytes": bytes }).to_string()
+        json!({ "files": files, "bytes": bytes, "dropped_bytes": dropped }).to_string()
     } else {
         format!("read {}", progress.sum())
     })?;
     failures.finish()
+}
+
+/// Returns the bytes that the disk caches of the mounts of some paths have not kept, if any of them has one.
+fn dropped_bytes(paths: &[PathBuf]) -> Option<u64> {
+    let by_mount = BTreeMap::from_iter(paths.iter().filter_map(|path| Some((fs::metadata(path).ok()?.dev(), path))));
+    let answers = by_mount.values().filter_map(|path| MountEntry::bytes_dropped_by_disk_cache(path));
+    let warn = |cause: &String| pando_rpc::complain!("pando: warning: {cause}");
+    answers.filter_map(|answer| answer.inspect_err(warn).ok()).reduce(u64::saturating_add)
 }
 
 /// Returns the job for a path that the user has named. The path has to be on a mount.
@@ -92,7 +111,7 @@ fn first_job(path: &Path, progress: &Progress) -> Result<Job, Failure> {
 }
 
 impl Job {
-    fn run(self, progress: &Progress) -> Found {
+    fn run(self, progress: &Progress, fills_disk: bool) -> Found {
         let mut found = Found::default();
         match self {
             Self::List(dir, device) => {
@@ -103,7 +122,7 @@ impl Job {
             Self::Read(files) => {
                 let mut buffer = vec![0; READ_BYTES];
                 for (path, size) in files {
-                    match read(&path, size, &mut buffer) {
+                    match read(&path, size, &mut buffer, fills_disk) {
                         Ok(bytes) => progress.add_done(bytes),
                         Err(error) => found.errors.push((path, error)),
                     }
@@ -145,10 +164,14 @@ fn list(dir: &Path, device: u64, progress: &Progress, found: &mut Found) -> io::
 }
 
 /// Reads a file of about this size, and returns the number of its bytes.
-fn read(path: &Path, size: u64, buffer: &mut [u8]) -> io::Result<u64> {
+fn read(path: &Path, size: u64, buffer: &mut [u8], fills_disk: bool) -> io::Result<u64> {
     // The name may lead to a symlink or a FIFO by now.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let mut file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    // The mount sees no read that the kernel answers from its pages.
+    if fills_disk {
+        let _ = rustix::fs::fadvise(&file, 0, None, Advice::DontNeed);
+    }
     let mut bytes = 0;
     // A further read at the end would cost a request, and a file that grows would never end.
     while bytes < size.max(1) {

@@ -97,6 +97,9 @@ pub fn check_capability(capability: Option<&VolumeCapability>) -> Result<Access>
     if let Some(name) = names.find(|name| RESERVED_OPTIONS.contains(name)) {
         return Err(Status::invalid_argument(format!("a volume cannot have the mount option `{name}`: leave it out")));
     }
+    if options.iter().any(|option| option.starts_with("cache_dir")) {
+        return Err(Status::invalid_argument("a disk cache belongs to the node: set `diskCache` in the chart instead"));
+    }
     if options.iter().any(|option| option.starts_with("context=")) {
         let cure = "leave it out, and allow pods to use FUSE with `setsebool -P virt_use_fusefs on`";
         return Err(Status::invalid_argument(format!("a volume cannot have the mount option `context`: {cure}")));

@@ -12,7 +12,7 @@ use rustix::thread::CapabilitySet;
 use crate::Result;
 use crate::call::{Call, Rights, as_user, is_squashed, may_write, outlast_program};
 use crate::convert::{self, errno};
-use crate::mount_table::{RIGHT_ATTRIBUTE, SNAPSHOT_ATTRIBUTE, SOURCE_ATTRIBUTE};
+use crate::mount_table::{DROPPED_BYTES_ATTRIBUTE, RIGHT_ATTRIBUTE, SNAPSHOT_ATTRIBUTE, SOURCE_ATTRIBUTE};
 use crate::options::IdMap;
 use crate::pages::Asker;
 
@@ -168,6 +168,11 @@ impl Call {
     }
 
     pub async fn getxattr(self, name: Vec<u8>) -> Result<Bytes> {
+        if let Some(disk) = &self.mount.disk_cache
+            && name == DROPPED_BYTES_ATTRIBUTE.as_bytes()
+        {
+            return Ok(Box::pin(crate::disk_cache::dropped_bytes(disk, &self.mount.connection.last_cache())).await);
+        }
         if self.mount.kernel.to_kernel(self.ino) == INodeNo::ROOT {
             if name == SOURCE_ATTRIBUTE.as_bytes() {
                 return Ok(self.mount.source.clone().into());

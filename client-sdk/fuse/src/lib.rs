@@ -39,6 +39,7 @@ mod caller;
 mod convert;
 mod data;
 mod directory;
+mod disk_cache;
 mod files;
 mod filesystem;
 mod frame;

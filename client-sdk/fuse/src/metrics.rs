@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use fuser::Errno;
 use http::StatusCode;
-use pando_client::Cache;
+use pando_client::{Cache, SnapshotCache};
 use pando_metrics::{Counter, CounterVec, HistogramVec, Metrics, Scrape};
 use pando_proto::{Error, Reason};
 use pando_rpc::{HttpCaller, HttpPort, HttpRefusal};
@@ -72,7 +72,13 @@ impl MountMetrics {
     }
 
     /// Returns all figures, if the caller may read them. `waiting` is the number of requests without an answer.
-    pub fn scrape(&self, caller: &HttpCaller, cache: &Cache, waiting: usize) -> Result<Scrape, HttpRefusal> {
+    pub fn scrape(
+        &self,
+        caller: &HttpCaller,
+        cache: &Cache,
+        snapshot: &SnapshotCache,
+        waiting: usize,
+    ) -> Result<Scrape, HttpRefusal> {
         // The map of a client has no users, so a mount cannot know the role of a certificate (R73).
         let is_known = caller.identity.as_ref().is_some_and(|it| !cache.client().map().access.is_revoked(it));
         if caller.is_guarded() && !is_known {
@@ -83,7 +89,12 @@ impl MountMetrics {
         }
         let mut scrape = self.metrics.scrape();
         let contents = cache.contents();
-        let kinds = [("inodes", contents.inode_bytes), ("names", contents.name_bytes), ("bodies", contents.body_bytes)];
+        let kinds = [
+            ("inodes", contents.inode_bytes),
+            ("names", contents.name_bytes),
+            ("bodies", contents.body_bytes),
+            ("snapshot", snapshot.bytes()),
+        ];
         scrape.values(
             "cache_bytes",
             "Memory of cached records.",

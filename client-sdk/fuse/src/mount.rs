@@ -75,6 +75,9 @@ pub enum MountError {
     /// The port for metrics cannot be opened.
     #[error("{0}")]
     Metrics(String),
+    /// The directory of the disk cache is refused.
+    #[error("{0}")]
+    DiskCache(String),
     /// Any other error of the operating system.
     #[error("cannot mount {0}: {1}")]
     Io(PathBuf, io::Error),
@@ -126,7 +129,11 @@ impl Mount {
         // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
         let cache = CacheOptions { bytes: options.cache.bytes / 8 * 5, ..options.cache };
         let place = std::path::absolute(mount_point).unwrap_or_else(|_| mount_point.to_owned());
-        let builder = session_builder(mons, source, &place, options);
+        let mut builder = session_builder(mons, source, &place, options);
+        let disk_cache = crate::disk_cache::open(options, &place).await.map_err(MountError::DiskCache)?;
+        if let Some(disk) = &disk_cache {
+            builder = builder.content_store(Arc::clone(disk) as _);
+        }
         let (client, (root, in_snapshot)) = find_root(&builder, source, options.wait).await?;
         if !root.is_dir() {
             return Err(MountError::NotADirectory(source.to_owned()));
@@ -156,6 +163,7 @@ impl Mount {
             Arc::clone(&kernel),
             max.min(default),
         );
+        mounted.disk_cache = disk_cache;
         mounted.one_snapshot = in_snapshot.clone().filter(|_| shows_one_snapshot);
         mounted.frame = frame.map(|frame| MountedFrame { frame, top, made_at: SystemTime::now() });
         if let Some(path) = in_snapshot {
@@ -313,7 +321,11 @@ async fn serve_metrics(port: Option<HttpPort>, mounted: Arc<Mounted>) {
     let Some((port, metrics)) = port.zip(mounted.metrics.clone()) else { return };
     let routes = pando_metrics::routes(Arc::new(move |caller| {
         let waiting = mounted.waiting.lock().len();
-        metrics.scrape(caller, &mounted.connection.last_cache(), waiting)
+        let mut scrape = metrics.scrape(caller, &mounted.connection.last_cache(), &mounted.snapshot_cache, waiting)?;
+        if let Some(disk) = &mounted.disk_cache {
+            crate::disk_cache::add_metrics(disk, &mut scrape);
+        }
+        Ok(scrape)
     }));
     port.serve(routes).await;
 }

@@ -16,6 +16,8 @@ pub(crate) const SOURCE_ATTRIBUTE: &str = "pando.mount.source";
 pub(crate) const RIGHT_ATTRIBUTE: &str = "pando.mount.right";
 /// Only the mount of a snapshot has this one. For this kind of name, the kernel checks no permission, so no rank is needed.
 pub(crate) const SNAPSHOT_ATTRIBUTE: &str = "system.pando.snapshot";
+/// Each inode of a mount with a disk cache has this one.
+pub(crate) const DROPPED_BYTES_ATTRIBUTE: &str = "system.pando.disk_cache_dropped_bytes";
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 
 /// A mounted file system.
@@ -106,6 +108,13 @@ impl MountEntry {
         path.extend(Path::new(entry.root.trim_start_matches('/')));
         path.extend(local.strip_prefix(point).ok()?);
         Some(path)
+    }
+
+    /// Waits until the mount of a path has written to its disk cache, if it has one. Returns the bytes that were not kept,
+    /// or the reason why the cache is unused.
+    pub fn bytes_dropped_by_disk_cache(path: &Path) -> Option<Result<u64, String>> {
+        let text = attribute(path, DROPPED_BYTES_ATTRIBUTE)?;
+        Some(text.parse().map_err(|_| text))
     }
 
     /// Returns true if the process of the FUSE mount on `dir` has ended. The call waits for no cluster.

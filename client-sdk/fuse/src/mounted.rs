@@ -59,6 +59,7 @@ pub struct Mounted {
     pub connection: ReconnectingCache,
     /// The counters are set if the mount has a port for them.
     pub metrics: Option<Arc<MountMetrics>>,
+    pub disk_cache: Option<Arc<pando_disk_cache::DiskCache>>,
     pub kernel: Arc<KernelCache>,
     pub files: Handles<MountedFile>,
     pub directories: Handles<MountedDirectory>,
@@ -129,6 +130,7 @@ impl Mounted {
             files: Handles::default(),
             directories: Handles::default(),
             one_snapshot: None,
+            disk_cache: None,
             snapshot_reads: AtomicU64::new(0),
             observer: OnceLock::new(),
             frame: None,

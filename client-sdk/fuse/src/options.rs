@@ -50,6 +50,10 @@ pub struct MountOptions {
     pub http: Option<HttpOptions>,
     /// The memory of the mount, and whether changes may return before they are durable.
     pub cache: CacheOptions,
+    /// The absolute path of the disk cache.
+    pub cache_dir: Option<PathBuf>,
+    /// The size of the disk cache, instead of the one that it has.
+    pub cache_dir_bytes: Option<u64>,
     /// The directory that the mount shows around a snapshot. The mounted path has to be in one.
     pub frame: Option<Frame>,
     /// The user and the group of the cluster as which all programs read a mounted snapshot.

@@ -32,7 +32,13 @@ class Writer:
 @final
 class Connection:
     def __new__(
-        cls, mons: str, credential: str | None, timeout: float, user: tuple[int, int, Sequence[int]], umask: int
+        cls,
+        mons: str,
+        credential: str | None,
+        timeout: float,
+        user: tuple[int, int, Sequence[int]],
+        umask: int,
+        cache: tuple[str, str | None] | None = None,
     ) -> Connection: ...
     def close(self) -> None: ...
     def read(self, paths: Sequence[str]) -> list[bytes | OSError]: ...

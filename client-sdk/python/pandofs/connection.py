@@ -20,6 +20,7 @@ class Settings:
     timeout: float
     user: tuple[int, int, tuple[int, ...]]
     umask: int = 0o022
+    cache: tuple[str, str | None] | None = None
 
 
 _connections: dict[tuple[int, Settings], _native.Connection] = {}
@@ -40,7 +41,9 @@ def connection_for(settings: Settings) -> _native.Connection:
 
 def _connect(settings: Settings) -> _native.Connection:
     try:
-        return _native.Connection(settings.mons, settings.credential, settings.timeout, settings.user, settings.umask)
+        return _native.Connection(
+            settings.mons, settings.credential, settings.timeout, settings.user, settings.umask, settings.cache
+        )
     except TimeoutError as error:
         raise TimeoutError(error.errno, f"cannot connect to {settings.mons}: {error.strerror}") from None
     except (FileNotFoundError, NotADirectoryError, IsADirectoryError) as error:

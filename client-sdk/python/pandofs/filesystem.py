@@ -50,6 +50,8 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         umask: The permission bits that new files and directories do not get. The default is 0o022.
         as_caller: Take the defaults of `uid`, `gid`, `groups` and `umask` from this process.
         auto_mkdir: Create missing directories above a new file.
+        cache_dir: A local directory that keeps the contents of larger files, also for later processes.
+        cache_dir_bytes: The size of that cache, as a number or like "100G". A new cache has 10 GiB by default.
     """
 
     protocol = "pando"
@@ -70,6 +72,8 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         umask: int | None = None,
         as_caller: bool = False,
         auto_mkdir: bool = True,
+        cache_dir: StrPath | None = None,
+        cache_dir_bytes: int | str | None = None,
         **others: Any,
     ) -> None:
         self._file_options = options.of_files(others)
@@ -77,7 +81,8 @@ class PandoFileSystem(AbstractFileSystem):  # type: ignore[misc]
         super().__init__(use_listings_cache=False)
         listed = mons if mons is None or isinstance(mons, str) else ",".join(mons)
         cluster = _native.choose_cluster(listed, options.checked_credential(credential))
-        self.settings = Settings(*cluster, options.checked_timeout(timeout), user, umask)
+        cache = options.disk_cache(cache_dir, cache_dir_bytes)
+        self.settings = Settings(*cluster, options.checked_timeout(timeout), user, umask, cache)
         self.auto_mkdir = auto_mkdir
         self.maker = threading.current_thread()
         self._has_chosen_mons = bool(mons or os.environ.get("PANDO_MONS"))

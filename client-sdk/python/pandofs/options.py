@@ -20,7 +20,7 @@ _DEFAULT_UMASK = 0o022
 def of_files(others: dict[str, Any]) -> dict[str, Any]:
     """Return the defaults for open files, and refuse unknown options."""
     if unknown := sorted(others.keys() - _IGNORED - _OF_FILES):
-        known = "mons, credential, timeout, uid, gid, groups, umask, as_caller and auto_mkdir"
+        known = "mons, credential, timeout, uid, gid, groups, umask, as_caller, auto_mkdir, cache_dir and cache_dir_bytes"
         raise TypeError(f"PandoFileSystem has no option `{unknown[0]}`: it takes {known}")
     return {name: value for name, value in others.items() if name in _OF_FILES}
 
@@ -37,6 +37,15 @@ def checked_credential(credential: StrPath | None) -> StrPath | None:
     if credential is not None and "-----BEGIN" in os.fspath(credential):
         raise ValueError("`credential` has the content of a credential: pass the path of its file instead")
     return credential
+
+
+def disk_cache(directory: StrPath | None, size: int | str | None) -> tuple[str, str | None] | None:
+    """Return the absolute path of a disk cache, and its size as text."""
+    if not directory:
+        if size is not None:
+            raise ValueError("`cache_dir_bytes` needs a directory: pass `cache_dir` too")
+        return None
+    return os.path.abspath(os.path.expanduser(directory)), None if size is None else str(size)
 
 
 def checked_id(number: object) -> int:

@@ -80,6 +80,7 @@ impl Connection {
 #[pymethods]
 impl Connection {
     #[new]
+    #[pyo3(signature = (mons, credential, timeout, user, umask, cache = None))]
     fn new(
         py: Python<'_>,
         mons: String,
@@ -87,6 +88,7 @@ impl Connection {
         timeout: f64,
         user: (u32, u32, Vec<u32>),
         umask: u32,
+        cache: Option<(PathBuf, Option<String>)>,
     ) -> PyResult<Self> {
         let deadline =
             Duration::try_from_secs_f64(timeout).map_err(|error| PyValueError::new_err(error.to_string()))?;
@@ -98,7 +100,12 @@ impl Connection {
             .deadline(deadline)
             .reduced_map(true)
             .description(format!("pandofs, pid {}", std::process::id()));
-        let builder = credential.into_iter().fold(builder, pando_client::ClientBuilder::credential);
+        let mut builder = credential.into_iter().fold(builder, pando_client::ClientBuilder::credential);
+        if let Some((dir, size)) = cache {
+            let bytes = size.as_deref().map(pando_grammar::size::parse).transpose();
+            let bytes = bytes.map_err(|cause| PyValueError::new_err(format!("cache_dir_bytes: {cause}")))?;
+            builder = builder.cache_dir(dir, bytes);
+        }
         Ok(Self { sessions: Owned::new(worker, worker.run(py, builder.connect_reconnecting())?), umask })
     }
 

@@ -38,6 +38,16 @@ impl Cache {
         Ok(())
     }
 
+    /// Answers a request for bodies from the disk cache, and passes the rest on to the rank.
+    pub(super) async fn load_bodies(self, load: super::types::BodyLoad) {
+        let Some(disk) = self.client().session().disk() else {
+            self.update(|state| state.end_load(load, Vec::new()));
+            return;
+        };
+        let bodies = disk.load_bodies(load.files.iter().map(|(_, id)| *id).collect()).await;
+        disk.store.count_miss(self.update(|state| state.end_load(load, bodies)));
+    }
+
     /// Keeps a stream to the owner of a subtree, until the subtree is merged or the cache does not need it any more.
     pub(super) async fn keep_stream(self, subtree: SubtreeId) {
         let session = self.client().session();

@@ -8,6 +8,7 @@ use pando_proto::{Ino, SubtreeId};
 
 use super::buffers::SealedBuffer;
 use super::running_recall::RunningRecall;
+use super::types::BodyLoad;
 
 /// Work that needs a connection or a task. The shell carries out the effects of a step in their order, before it
 /// releases the lock. So requests leave in the order of their decisions, also if several threads use the cache (R38).
@@ -35,6 +36,8 @@ pub(super) enum Effect {
     AbortWriter(Ino),
     /// Forgets the writer of a file, which has written its last buffer.
     ForgetWriter(Ino),
+    /// Spawns the task that looks for bodies in the disk cache (R137).
+    LoadBodies(BodyLoad),
     /// Spawns the task that takes a recall through its steps.
     RunRecall(RunningRecall),
     /// Spawns the task that gives wanted leases back when they are idle (R67).

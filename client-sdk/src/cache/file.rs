@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use pando_proto::mds::{Caller, FileLock, LockKind, Placement};
+use pando_proto::mds::{Caller, ContentId, FileLock, LockKind, Placement};
 use pando_proto::{Errno, Ino, Reason};
 use pando_rpc::waiting_for;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
-use super::extents::overlay;
+use super::extents::{overlap, overlay};
 use super::handle::Cache;
 use super::inode::{Inode, metadata_of};
 use super::losses::lost_changes;
@@ -234,8 +234,16 @@ impl CachedFile {
     /// Returns the whole content of an inline file, if the cache has it. Sends no request.
     pub fn cached_content(&self) -> Option<Bytes> {
         let plan = self.cache.lock().plan_read(self.ino, 0, usize::MAX).ok()?;
-        let is_complete = plan.parts.is_empty() && plan.inline.len() as u64 == plan.range.end;
-        (is_complete && !self.cache.client().is_ended()).then_some(plan.inline)
+        let is_complete = plan.parts.is_empty() && plan.body.len() as u64 == plan.range.end;
+        self.offer_body(plan.content, &plan.body);
+        (is_complete && !self.cache.client().is_ended()).then_some(plan.body)
+    }
+
+    /// Gives the disk cache a body that a program reads. So it gets none that was guessed in vain (R137).
+    fn offer_body(&self, content: Option<ContentId>, body: &Bytes) {
+        if let Some((disk, id)) = self.cache.client().session().disk().zip(content) {
+            disk.offer_body(id, body);
+        }
     }
 
     /// Reads up to `length` bytes from `offset`. Returns fewer bytes only at the end of the file.
@@ -264,9 +272,12 @@ impl CachedFile {
             let Some(plan) = planning.await? else { break };
             let stored = match plan.objects {
                 Some((placement, length)) => {
-                    Box::pin(self.read_objects(placement, offset..offset + length, plan.ahead)).await
+                    Box::pin(self.read_objects(placement, offset..offset + length, plan.ahead, plan.content)).await
                 }
-                None => Ok(plan.inline),
+                None => {
+                    self.offer_body(plan.content, &plan.body);
+                    Ok(plan.body.slice(overlap(0, plan.body.len(), &plan.range).unwrap_or_default()))
+                }
             };
             match (stored, plan.objects.and_then(|(placement, _)| placement.token)) {
                 // R76: the signed token is too old. The next round asks for a new one.
@@ -288,12 +299,16 @@ impl CachedFile {
         placement: Placement,
         range: Range<u64>,
         ahead: Option<ContentVersion>,
+        content: Option<ContentId>,
     ) -> Result<Bytes> {
-        let ino = self.ino.0;
+        let ino = self.ino;
         let read = move |cache: Cache, range: Range<u64>| async move {
-            FileObjects::under_lease(cache.client().session(), ino, placement)
-                .read(range.start, range.end - range.start)
-                .await
+            let session = cache.client().session();
+            let objects = &FileObjects::under_lease(session, ino.0, placement);
+            let fetch = |range: Range<u64>| objects.read(range.start, range.end - range.start);
+            let Some((disk, id)) = session.disk().zip(content) else { return fetch(range).await };
+            let is_unchanged = async { placement.shared.is_some() || cache.lock().content_for_disk(ino) == content };
+            Box::pin(disk.read_through(id, range, fetch, is_unchanged)).await
         };
         let Some(version) = ahead else { return read(self.cache.clone(), range).await };
         let (prefetched, fetches) =

@@ -96,7 +96,10 @@ impl std::fmt::Debug for Cache {
 impl Cache {
     pub(super) fn new(client: Client, options: CacheOptions, outer: Option<Arc<dyn OuterCache>>) -> Self {
         let session = client.session();
-        let state = CacheState::new(session.client, Arc::clone(&session.clock), session.map.clone(), options);
+        let mut state = CacheState::new(session.client, Arc::clone(&session.clock), session.map.clone(), options);
+        if session.disk.is_some() {
+            state.enable_disk();
+        }
         let guarded = Mutex::new(Guarded { state, io: CacheIo::default() });
         let read_ahead_memory = read_ahead::memory_for(options.bytes);
         let scratch_memory = scratch::memory_for(options.bytes);

@@ -117,6 +117,7 @@ impl CacheIo {
                 }
             }
             Effect::ForgetWriter(ino) => drop(self.writers.remove(&ino)),
+            Effect::LoadBodies(load) => drop(cache.spawn(cache.clone().load_bodies(load))),
             Effect::RunRecall(running) => drop(cache.spawn(cache.clone().run_recall(running))),
             Effect::YieldTurn { subtree, stream, wish } => {
                 cache.spawn(cache.clone().yield_turn(subtree, stream, wish));

@@ -134,6 +134,21 @@ impl Pace {
     }
 }
 
+/// The outcomes of the last searches for needed bodies in a disk cache, with a bit for each miss (R137).
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct DiskHistory(u8);
+
+impl DiskHistory {
+    pub fn note(&mut self, is_hit: bool) {
+        self.0 = (self.0 << 1 | u8::from(!is_hit)) & 0b1111;
+    }
+
+    /// Returns true if guesses should go on to the rank. A warm disk lacks mostly the files that nobody reads.
+    pub fn is_cold(self) -> bool {
+        self.0.count_ones() >= 2
+    }
+}
+
 /// The use of a leased directory so far.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DirectoryUse {

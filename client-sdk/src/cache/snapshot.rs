@@ -11,9 +11,11 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::handle::Cache;
+use super::prefetch::DiskHistory;
 use super::read_ahead::ReadAhead;
 use super::snapshot_pages::{Key, Page, Pages, SeenDir, body_bytes};
 use super::types::ContentVersion;
+use crate::disk::SessionDisk;
 use crate::file::OpenFile;
 use crate::path::check_name;
 use crate::{Client, DirEntry, File, Metadata, Result, SnapshotPath};
@@ -23,6 +25,8 @@ const TOKEN_AGE: Duration = Duration::from_secs(45);
 
 /// No directory is listed ahead beside so many fetches. Each answer may have a MiB.
 const MAX_FETCHES: usize = 32;
+/// A listing gets about as many bytes of bodies from the disk cache as from a rank.
+const MAX_LOADED_BYTES: u64 = 1 << 20;
 
 /// The calls of [`SnapshotPath`], with a cache of names, attributes and small files.
 ///
@@ -34,6 +38,7 @@ pub struct SnapshotCache {
     /// The fetches that are under way.
     fetches: Mutex<BTreeMap<Key, Weak<OnceCell<()>>>>,
     read_ahead_memory: Arc<Semaphore>,
+    disk_history: Mutex<DiskHistory>,
 }
 
 fn seen(client: &Client, dir: &SnapshotPath) -> Arc<SeenDir> {
@@ -42,12 +47,51 @@ fn seen(client: &Client, dir: &SnapshotPath) -> Arc<SeenDir> {
     Arc::new(SeenDir { path, base, session: client.id().0, user: (uid, gid, groups) })
 }
 
+/// Fetches up to `limit` entries with their attributes, or with 0 as many as the rank sends.
+async fn list_at_rank(
+    client: &Client,
+    dir: &SnapshotPath,
+    after: &[u8],
+    limit: u32,
+    want_bodies: bool,
+) -> Result<ReaddirResponse> {
+    let disk = client.session().disk();
+    let want_content_ids = disk.is_some();
+    let request = ReaddirRequest { limit, want_attrs: true, want_bodies, want_content_ids, ..<_>::default() };
+    let answer = dir.list(client, after, request).await?;
+    if want_bodies && let Some(disk) = disk {
+        disk.store.count_miss(answer.entries.iter().map(body_bytes).sum());
+    }
+    Ok(answer)
+}
+
+/// Gives the first entries the missing bodies that the disk has. Returns false if it lacks most of them (R137).
+async fn load_bodies(disk: &SessionDisk, entries: &mut [mds::DirEntry]) -> bool {
+    let mut lacking = Vec::new();
+    let mut ids = Vec::new();
+    let mut bytes = 0;
+    for entry in entries.iter_mut().filter(|entry| entry.body.is_none() && body_bytes(entry) > 0) {
+        if let Some(id) = entry.content.filter(|id| id.size == body_bytes(entry) && bytes < MAX_LOADED_BYTES) {
+            bytes += id.size;
+            ids.push(id);
+            lacking.push(entry);
+        }
+    }
+    let bodies = disk.load_bodies(ids).await;
+    let has_most = 2 * bodies.iter().flatten().count() >= bodies.len();
+    for (entry, body) in lacking.into_iter().zip(bodies) {
+        entry.body = body;
+    }
+    has_most
+}
+
 impl SnapshotCache {
     /// Creates a disabled cache. Its files read ahead within the memory that `cache` has for this.
     pub fn new(cache: &Cache) -> Arc<Self> {
         Arc::new(Self {
             pages: Mutex::default(),
             fetches: Mutex::default(),
+            disk_history: Mutex::default(),
             read_ahead_memory: Arc::clone(cache.read_ahead_memory()),
         })
     }
@@ -65,6 +109,11 @@ impl SnapshotCache {
     /// Returns true if the cache keeps what it fetches.
     pub fn is_enabled(&self) -> bool {
         self.pages.lock().is_some()
+    }
+
+    /// Returns the memory that the cache takes now.
+    pub fn bytes(&self) -> u64 {
+        self.pages.lock().as_ref().map_or(0, |pages| pages.bytes as u64)
     }
 
     /// Uses the pages, if they may answer for this directory.
@@ -126,16 +175,51 @@ impl SnapshotCache {
 
     async fn list(&self, client: &Client, dir: &SnapshotPath, after: &[u8], is_guess: bool) -> Result<ReaddirResponse> {
         let want_bodies = self.pages(client, dir, |pages| pages.wants_bodies()) == Some(true);
-        let answer =
-            dir.list(client, after, ReaddirRequest { want_attrs: true, want_bodies, ..<_>::default() }).await?;
+        let disk = client.session().disk();
+        let mut answer = list_at_rank(client, dir, after, 0, want_bodies && disk.is_none()).await?;
+        if want_bodies
+            && let Some(disk) = disk
+            && !Box::pin(load_bodies(disk, &mut answer.entries)).await
+            && self.disk_history.lock().is_cold()
+        {
+            answer = list_at_rank(client, dir, after, 0, true).await?;
+        }
         self.pages(client, dir, |pages| pages.add(&seen(client, dir), after, &answer, is_guess));
         Ok(answer)
     }
 
-    /// Replaces a page by one with bodies. After an error, each file is read alone.
-    async fn fetch_bodies(&self, client: &Client, dir: &SnapshotPath, page: &Page) {
-        let request = ReaddirRequest { limit: page.entries.len() as u32, want_bodies: true, ..<_>::default() };
-        if let Ok(mut answer) = dir.list(client, &page.after, request).await {
+    /// Returns an entry with its body, if the disk cache has that. Its page then gets the other bodies from there.
+    async fn entry_from_disk(
+        &self,
+        client: &Client,
+        dir: &SnapshotPath,
+        page: &Page,
+        name: &[u8],
+    ) -> Option<mds::DirEntry> {
+        let disk = client.session().disk()?;
+        let mut entry = page.entry(name)?.clone();
+        load_bodies(disk, std::slice::from_mut(&mut entry)).await;
+        self.disk_history.lock().note(entry.body.is_some());
+        if entry.body.is_none() {
+            disk.store.count_miss(body_bytes(&entry));
+            return None;
+        }
+        if self.pages(client, dir, |pages| pages.note_incomplete())? {
+            let loading = async {
+                let entries = page.entries.iter().map(|other| if other.name == name { &entry } else { other });
+                let mut answer = ReaddirResponse { entries: entries.cloned().collect(), end: page.is_last };
+                load_bodies(disk, &mut answer.entries).await;
+                self.pages(client, dir, |pages| pages.add(&seen(client, dir), &page.after, &answer, true));
+            };
+            self.fetch_once((seen(client, dir), page.after.clone()), loading).await;
+        }
+        self.pages(client, dir, |pages| pages.note_read(&entry))?;
+        Some(entry)
+    }
+
+    /// Replaces a page by a new one. After an error, each file is read alone.
+    async fn fetch_again(&self, client: &Client, dir: &SnapshotPath, page: &Page, want_bodies: bool) {
+        if let Ok(mut answer) = list_at_rank(client, dir, &page.after, page.entries.len() as u32, want_bodies).await {
             answer.end |= page.is_last && answer.entries.len() == page.entries.len();
             self.pages(client, dir, |pages| pages.add(&seen(client, dir), &page.after, &answer, true));
         }
@@ -231,13 +315,20 @@ impl SnapshotCache {
         let mut page = self.page_or_guess(client, dir, name).await?;
         let entry = page.entry(name)?;
         let lacks_body = entry.body.is_none() && body_bytes(entry) > 0;
+        let has_disk = client.session().disk().is_some();
+        if lacks_body && has_disk {
+            let loaded = Box::pin(self.entry_from_disk(client, dir, &page, name)).await;
+            if loaded.is_some() || !self.disk_history.lock().is_cold() {
+                return loaded;
+            }
+        }
         let is_in_objects = entry.placement?.home() == DataHome::Objects;
         if lacks_body || is_in_objects && page.fetched_at.elapsed() > TOKEN_AGE {
             if !self.pages(client, dir, |pages| pages.note_incomplete())? {
                 return None;
             }
             let key = (seen(client, dir), page.after.clone());
-            Box::pin(self.fetch_once(key, self.fetch_bodies(client, dir, &page))).await;
+            Box::pin(self.fetch_once(key, self.fetch_again(client, dir, &page, lacks_body || !has_disk))).await;
             page = self.page_of(client, dir, name)?;
         }
         let entry = page.entry(name)?;

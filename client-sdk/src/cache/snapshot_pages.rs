@@ -80,7 +80,7 @@ pub(super) struct Pages {
     pages: LruCache<Key, Arc<Page>>,
     /// The keys of `pages`, in their order.
     order: BTreeSet<Key>,
-    bytes: usize,
+    pub bytes: usize,
     budget: usize,
     credit: isize,
     /// The bytes of the bodies that listings have had since the last read of a body.

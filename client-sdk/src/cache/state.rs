@@ -8,11 +8,13 @@
 //! | `progress.rs` | the conditions for which calls wait |
 //! | `streams.rs` | streams begin and end; requests for leases; the events of the rank |
 //! | `guesses.rs` | requests for the leases and records that a program will probably need |
+//! | `disk.rs` | requests for bodies go to the disk cache first |
 //! | `recall.rs` | a recall, from its arrival to its answer |
 //! | `kept.rs` | the copy of a directory stays between two leases |
 //! | `give_back.rs`, `turns.rs` | the cache gives back leases that are idle, too many, or wanted by another session |
 
 mod commit;
+mod disk;
 mod files;
 mod give_back;
 mod guesses;
@@ -49,6 +51,7 @@ use super::effects::Effect;
 use super::leases::{Lease, Leases};
 use super::log::Log;
 use super::losses::{LossReason, Losses};
+use super::prefetch::DiskHistory;
 use super::space::SpaceLimits;
 use super::stream::Stream;
 use super::tokens::Tokens;
@@ -87,6 +90,8 @@ pub(super) struct CacheState {
     leases: Leases,
     /// The recent steps of programs, and the steps that the cache takes ahead of them.
     walks: Walks,
+    /// Set if the session has a disk cache.
+    disk: Option<DiskHistory>,
     /// The data that are neither in the log nor in objects.
     buffers: WriteBuffers,
     /// The changes that could not be stored.
@@ -125,6 +130,7 @@ impl CacheState {
             copy: LeasedCopy::new(client, options.bytes / 2),
             leases: Leases::default(),
             walks: Walks::new(usize::try_from(options.bytes / 16).unwrap_or(usize::MAX)),
+            disk: None,
             buffers: WriteBuffers::default(),
             losses: Losses::new(),
             tokens: Tokens::new(),

@@ -23,6 +23,11 @@ pub(super) fn unavailable(message: &str) -> Error {
 /// Longest time for which a call waits for a guess instead of asking itself. A guess may also need a shard that is away.
 const GUESS_PATIENCE: Duration = Duration::from_millis(500);
 
+/// Returns a request as its answer names it.
+fn as_named(request: &Acquire) -> Acquire {
+    Acquire { more_files: Vec::new(), waits_for_space: false, name: request.name.clone(), ..*request }
+}
+
 /// A request for a lease without an answer.
 pub(super) struct OpenAcquire {
     /// The request, as the answer names it.
@@ -32,6 +37,8 @@ pub(super) struct OpenAcquire {
     /// The files whose bodies the request asks for.
     bodies: Vec<Ino>,
     sent_at: Duration,
+    /// The request waits for the disk cache, and not for the rank (R137).
+    is_at_disk: bool,
     /// This token protects the copy from the records in the answer (R8).
     pub token: FetchToken,
     /// The step that goes on after the answer (R92).
@@ -198,21 +205,45 @@ impl Stream {
         now: Duration,
         effects: &mut Vec<Effect>,
     ) {
+        let unsent = (!self.is_attached).then(|| request.clone());
+        let open = self.open_acquire(&request, later, token, now);
+        self.acquires.push(OpenAcquire { unsent, ..open });
+        self.send(Request::Acquire(request), effects);
+    }
+
+    /// Counts a request as open while the disk cache is searched for its bodies.
+    pub fn begin_load(&mut self, request: &Acquire, later: Option<Step>, token: FetchToken, now: Duration) {
+        let open = self.open_acquire(request, later, token, now);
+        self.acquires.push(OpenAcquire { is_at_disk: true, ..open });
+    }
+
+    fn open_acquire(
+        &mut self,
+        request: &Acquire,
+        later: Option<Step>,
+        token: FetchToken,
+        now: Duration,
+    ) -> OpenAcquire {
         let mut bodies = Vec::new();
         if request.wanted() == WantedRecords::Body {
             bodies.extend(request.more_files.iter().chain([&request.ino]).map(|ino| Ino(*ino)));
             self.awaited_bodies.extend(&bodies);
         }
-        // The answer names the request without these two fields.
-        let named = Acquire { more_files: Vec::new(), waits_for_space: false, name: request.name.clone(), ..request };
-        let unsent = (!self.is_attached).then(|| request.clone());
-        self.acquires.push(OpenAcquire { request: named, unsent, bodies, sent_at: now, token, later });
-        self.send(Request::Acquire(request), effects);
+        OpenAcquire { request: as_named(request), unsent: None, bodies, sent_at: now, is_at_disk: false, token, later }
     }
 
     /// Ends a request for a lease that has got its answer.
     pub fn end_acquire(&mut self, request: &Acquire) -> Option<OpenAcquire> {
-        let index = self.acquires.iter().position(|open| open.request == *request)?;
+        self.end_open(request, false)
+    }
+
+    /// Ends a request from [`begin_load`](Self::begin_load), unless its stream has ended.
+    pub fn end_load(&mut self, request: &Acquire) -> Option<OpenAcquire> {
+        self.end_open(&as_named(request), true)
+    }
+
+    fn end_open(&mut self, request: &Acquire, is_at_disk: bool) -> Option<OpenAcquire> {
+        let index = self.acquires.iter().position(|open| open.request == *request && open.is_at_disk == is_at_disk)?;
         let open = self.acquires.swap_remove(index);
         for ino in &open.bodies {
             self.awaited_bodies.remove(ino);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use pando_proto::mds::Acquire;
+use pando_proto::mds::{Acquire, ContentId};
 use pando_proto::{Ino, SubtreeId};
 
 /// Settings of a [`Cache`](crate::Cache).
@@ -65,6 +65,15 @@ pub(super) struct ContentVersion {
     pub size: u64,
     /// The file may be a program or a library, whose pages are read in no order.
     pub is_program: bool,
+}
+
+/// A search for bodies in the disk cache.
+#[derive(Debug, PartialEq)]
+pub(super) struct BodyLoad {
+    pub subtree: SubtreeId,
+    /// The request that the rank would get without a disk.
+    pub request: Acquire,
+    pub files: Vec<(Ino, ContentId)>,
 }
 
 /// Reason why a call cannot be answered from the copy now.

@@ -15,7 +15,7 @@ use pando_proto::mds::{
     Attr, CloseRequest, DataHome, GrantSizeRequest, OpenResponse, Placement, ReadRequest, ReportSizeRequest,
     SetAttrRequest, SizeReport, StatRequest, WriteRequest, operation::Op, operation_result::Result as Answer,
 };
-use pando_proto::{Errno, Reason};
+use pando_proto::{Errno, Ino, Reason};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::in_snapshot::InSnapshot;
@@ -163,7 +163,7 @@ impl OpenFile {
         let (placement, size) = self.snapshot();
         if let Some(kept) = &self.in_snapshot {
             return kept
-                .read(self.objects(&placement), offset.min(size)..offset.saturating_add(length).min(size))
+                .read(self, &placement, offset.min(size)..offset.saturating_add(length).min(size))
                 .await
                 .map(Some);
         }
@@ -465,6 +465,7 @@ impl OpenFile {
     ///
     /// Until the outcome is known, the handle counts as open: a new owner needs it to take the report (R19).
     async fn report_and_close(&self, report: SizeReport) -> Result<bool> {
+        self.client.session().objects.wait_for_cancellations(Ino(self.ino())).await;
         let request = CloseRequest { handle: self.handle, report: Some(report), ino: self.ino() };
         let result = self.client.run_by_handle(Op::Close(request), self.handle, &self.path).await?;
         let Answer::Close(answer) = &result.answer else { return Err(wrong_answer(&self.path)) };
@@ -495,7 +496,19 @@ impl OpenFile {
         // A clone of the client would keep the session alive after the program has dropped its own clones.
         let session = Arc::clone(self.client.session());
         let deadline = self.client.deadline();
-        Some(Box::pin(async move { session.close_handle(close, deadline).await }))
+        // R136: the file keeps its mark for as long as a dropped or failed write may still arrive.
+        let has_late_writes =
+            self.writable && session.objects.wait_for_cancellations(Ino(close.ino)).now_or_never().is_none();
+        if !has_late_writes {
+            session.start_closing(close.handle);
+        }
+        Some(Box::pin(async move {
+            if has_late_writes {
+                session.objects.wait_for_cancellations(Ino(close.ino)).await;
+                session.start_closing(close.handle);
+            }
+            session.close_handle(close, deadline).await;
+        }))
     }
 
     fn start_close(&self) -> Option<CloseRequest> {
@@ -503,7 +516,6 @@ impl OpenFile {
         if std::mem::replace(&mut state.closed, true) {
             return None;
         }
-        self.client.session().start_closing(self.handle);
         Some(CloseRequest { handle: self.handle, report: None, ino: state.attr.ino })
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
-use pando_proto::mds::{OpenFlag, Placement, ReadFileRequest, WriteFileRequest};
+use pando_proto::mds::{ContentId, OpenFlag, Placement, ReadFileRequest, ReadFileResponse, WriteFileRequest};
 use pando_proto::{Errno, Reason};
 
 use crate::client::{call, wrong_answer};
@@ -50,15 +50,36 @@ struct FileAtPath<'a> {
     path: &'a Checked,
     no_follow: bool,
     ino: u64,
+    content: Option<ContentId>,
+    /// The objects are those of a snapshot, and never change.
+    is_frozen: bool,
+}
+
+impl FileAtPath<'_> {
+    async fn ask_rank(&self) -> Result<ReadFileResponse> {
+        let Self { client, path, no_follow, .. } = *self;
+        let request = ReadFileRequest { caller: client.caller(), target: Some(path.target()), no_follow };
+        call!(client, path, ReadFile, request)
+    }
+
+    /// Reads from the disk cache, or from the objects.
+    async fn read(&self, objects: &FileObjects<'_>, range: Range<u64>) -> Result<Bytes> {
+        let deadline = self.client.deadline();
+        let fetch = |range: Range<u64>| async move {
+            let reading = tokio::time::timeout(deadline, objects.read(range.start, range.end - range.start));
+            reading.await.map_err(|_| Error::timeout(deadline, false, None))?
+        };
+        let Some((disk, id)) = self.client.session().disk().zip(self.content) else { return fetch(range).await };
+        let is_unchanged = async { self.is_frozen || self.ask_rank().await.is_ok_and(|it| it.content == Some(id)) };
+        Box::pin(disk.read_through(id, range, fetch, is_unchanged)).await
+    }
 }
 
 impl PlacementSource for FileAtPath<'_> {
     fn fetch_placement(&self) -> BoxFuture<'_, Result<Placement>> {
         Box::pin(async {
-            let Self { client, path, no_follow, ino } = *self;
-            let request = ReadFileRequest { caller: client.caller(), target: Some(path.target()), no_follow };
-            let answer = call!(client, path, ReadFile, request)?;
-            if answer.body.is_some() || answer.attr.is_none_or(|attr| attr.ino != ino) {
+            let answer = self.ask_rank().await?;
+            if answer.body.is_some() || answer.attr.is_none_or(|attr| attr.ino != self.ino) {
                 return Err(stale_generation());
             }
             check_placement(answer.placement)
@@ -147,9 +168,16 @@ impl Client {
                 return Ok(FilePart { data: body.slice(range.start as usize..range.end as usize), metadata, source });
             }
             let placement = check_placement(answer.placement).map_err(|error| error.at(path.original()))?;
-            let file = FileAtPath { client: self, path, no_follow, ino };
+            let file = FileAtPath {
+                client: self,
+                path,
+                no_follow,
+                ino,
+                content: answer.content,
+                is_frozen: placement.shared.is_some(),
+            };
             let objects = FileObjects::new(self.session(), ino, placement, &file);
-            match self.read_objects(&objects, within(size)).await {
+            match Self::read_objects(&file, &objects, within(size)).await {
                 // The file was truncated, moved or removed after the answer. The next answer says which.
                 Err(error) if error.reason() == Reason::StaleGeneration && attempt < MAX_ATTEMPTS => attempt += 1,
                 Err(error) => return Err(error.at(path.original())),
@@ -205,11 +233,8 @@ impl Client {
     }
 
     /// Reads in steps. Each has a deadline of its own, so that a file of any size can be read.
-    async fn read_objects(&self, objects: &FileObjects<'_>, range: Range<u64>) -> Result<Bytes> {
-        let read = async |offset: u64, length: u64| {
-            let reading = tokio::time::timeout(self.deadline(), objects.read(range.start + offset, length));
-            reading.await.map_err(|_| Error::timeout(self.deadline(), false, None))?
-        };
+    async fn read_objects(file: &FileAtPath<'_>, objects: &FileObjects<'_>, range: Range<u64>) -> Result<Bytes> {
+        let read = |offset: u64, length: u64| file.read(objects, range.start + offset..range.start + offset + length);
         let size = range.end - range.start;
         if size <= READ_STEP_BYTES {
             return read(0, size).await;

@@ -73,6 +73,8 @@ pub(crate) struct Session {
     pub inline_limits: InlineLimits,
     /// The temporary files of replacements.
     pub temporaries: Temporaries,
+    /// The disk cache, if the client has one.
+    pub disk: Option<crate::disk::SessionDisk>,
     /// The window of open request numbers. All ranks share it (R9).
     window: Arc<Window>,
     /// The connections to ranks. A connection is never removed.
@@ -128,6 +130,7 @@ impl Session {
             shutdown,
             inline_limits: InlineLimits::default(),
             temporaries: Temporaries::default(),
+            disk: None,
             window: Arc::new(Window::new()),
             connections: Mutex::default(),
             handles: Mutex::default(),
@@ -137,6 +140,11 @@ impl Session {
             announce_lock: tokio::sync::Mutex::default(),
             end_reason: OnceLock::new(),
         }
+    }
+
+    /// Returns the disk cache, if the session may use one now.
+    pub fn disk(&self) -> Option<&crate::disk::SessionDisk> {
+        self.disk.as_ref().filter(|disk| disk.is_allowed() && !self.shutdown.is_stopping())
     }
 
     /// Runs one operation. Returns when its outcome is known or `limit` has passed.

@@ -38,6 +38,7 @@ fn correct(seen: &Seen) -> Answer {
             placement: None,
             body: Some(request.target.clone().unwrap().path),
             in_snapshot: None,
+            content: None,
         }),
         Op::Stat(_) => Answer::Stat(StatResponse { attr: Some(attr()), placement: None, in_snapshot: None }),
         Op::Open(_) => Answer::Open(OpenResponse {
@@ -199,15 +200,25 @@ async fn invalid_answers_are_errors() {
         2 => vec![Act::Answer(Answer::ReadFile(ReadFileResponse::default()))],
         3 => {
             let placement = Placement { home: DataHome::Objects.into(), object_size: 0, ..Placement::default() };
-            let answer =
-                ReadFileResponse { attr: Some(attr()), placement: Some(placement), body: None, in_snapshot: None };
+            let answer = ReadFileResponse {
+                attr: Some(attr()),
+                placement: Some(placement),
+                body: None,
+                in_snapshot: None,
+                content: None,
+            };
             vec![Act::Answer(Answer::ReadFile(answer))]
         }
         _ => {
             let attr = Attr { size: u64::MAX, ..attr() };
             let placement = Placement { home: DataHome::Objects.into(), object_size: 4096, ..Placement::default() };
-            let answer =
-                ReadFileResponse { attr: Some(attr), placement: Some(placement), body: None, in_snapshot: None };
+            let answer = ReadFileResponse {
+                attr: Some(attr),
+                placement: Some(placement),
+                body: None,
+                in_snapshot: None,
+                content: None,
+            };
             vec![Act::Answer(Answer::ReadFile(answer))]
         }
     })

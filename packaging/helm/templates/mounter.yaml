@@ -8,6 +8,10 @@ image, it keeps the template of release 0.4, which has no hostPID. */ -}}
 {{- $image = (first $running.spec.template.spec.containers).image -}}
 {{- $isCurrent = $running.spec.template.spec.hostPID -}}
 {{- end -}}
+{{- $cache := .Values.diskCache | default dict -}}
+{{- if and $cache.path (not $isCurrent) -}}
+{{- fail "the mounters of release 0.4 have no disk cache: set `mounterImage` to the new image too" -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -43,11 +47,21 @@ spec:
             - mounter
             - {{ print "--socket=" $plugin "/mounter.sock" | quote }}
             - --credentials-dir=/credentials
+            {{- if $cache.path }}
+            - --cache-dir=/cache
+            - --cache-dir-bytes={{ $cache.size | default "10Gi" }}
+            {{- end }}
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {{ toJson .Values.resources.mounter }}
           volumeMounts:
             - {name: kubelet, mountPath: {{ quote .Values.kubeletDir }}, mountPropagation: Bidirectional}
             - {name: credentials, mountPath: /credentials}
+            {{- if $cache.path }}
+            - {name: cache, mountPath: /cache}
+            {{- end }}
       volumes:
         - {name: kubelet, hostPath: {path: {{ quote .Values.kubeletDir }}, type: Directory}}
         - {name: credentials, emptyDir: {medium: Memory}}
+        {{- if $cache.path }}
+        - {name: cache, hostPath: {path: {{ quote $cache.path }}, type: DirectoryOrCreate}}
+        {{- end }}

@@ -140,7 +140,7 @@ async fn r134_only_a_connection_for_data_moves_to_a_thread() {
     use crate::bulk::{self, BulkMessage, DATA_CONNECTION_HEADER};
     let name_thread = async || {
         let name = std::thread::current().name().unwrap().to_owned();
-        // As in gRPC, the response has no known length.
+        // A response of gRPC has no known length either.
         let body = axum::body::Body::from_stream(futures_util::stream::empty::<io::Result<Vec<u8>>>());
         (axum::Extension(BulkMessage::new(&name, None)), body)
     };

@@ -34,7 +34,6 @@ pub(super) struct Credential {
     pub client: Arc<ClientConfig>,
     pub server: Arc<ServerConfig>,
     pub key: Arc<CertifiedKey>,
-    #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers read it"))]
     pub authorities: Arc<RootCertStore>,
     server_verifier: Arc<WebPkiServerVerifier>,
     client_verifier: Arc<dyn ClientCertVerifier>,

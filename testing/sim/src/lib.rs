@@ -10,6 +10,7 @@
 //! | [`load`] | clients that work in their own directories |
 //! | `contention` | clients that work on the same names |
 //! | [`mount`], [`machine`] | clients with leases and a model of the kernel, each on its own host |
+//! | [`cache_disk`] | the disk cache that such clients share |
 //! | [`mount_load`] | mounts and a plain client that take turns in the same trees |
 //! | [`snapshot_load`] | a writer, and a client that makes, reads and removes snapshots and clones of its tree |
 //! | `tree` | the model of a tree, for both of these loads |
@@ -25,6 +26,7 @@
 
 mod admin;
 mod bucket;
+pub mod cache_disk;
 pub mod cluster;
 mod contention;
 pub mod disk;

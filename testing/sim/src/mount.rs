@@ -16,7 +16,8 @@ use pando_proto::Ino;
 
 use self::kernel::Kernel;
 pub use self::plain::PlainClient;
-use crate::cluster::connect;
+use crate::cache_disk::CacheDisk;
+use crate::cluster::connect_with;
 use crate::machine::Machine;
 
 /// Deadline of calls that wait until the servers are back, as those of a real mount do.
@@ -95,10 +96,19 @@ pub struct Mount {
 impl Mount {
     /// Starts a session with a cache.
     pub async fn start(machine: Machine, options: CacheOptions) -> Result<Self, String> {
+        Self::with_disk(machine, options, None).await
+    }
+
+    /// Starts a session that may also have a disk cache.
+    pub async fn with_disk(
+        machine: Machine,
+        options: CacheOptions,
+        disk: Option<Arc<CacheDisk>>,
+    ) -> Result<Self, String> {
         let kernel = Arc::new(Kernel::default());
         let starting = machine.run(async {
             tokio::spawn(Arc::clone(&kernel).clear_after_freezes());
-            let client = connect(&machine.env, NO_DEADLINE).await?;
+            let client = connect_with("sim", &machine.env, NO_DEADLINE, disk).await?;
             Cache::start(client, options, Some(kernel.clone())).await.map_err(|error| error.to_string())
         });
         Ok(Self { cache: starting.await?, machine, kernel, files: RefCell::default() })

@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
@@ -81,7 +82,8 @@ impl<'a> MountLoad<'a> {
         for host in hosts {
             let bytes = if dice.random_bool(0.25) { TINY_CACHE_BYTES } else { CacheOptions::default().bytes };
             let options = CacheOptions { bytes, writes_back: dice.random_bool(0.9) };
-            let mount = Mount::start(shared.machine(&host), options).await?;
+            let disk = seed.is_multiple_of(2).then(|| Arc::clone(&shared.cache_disk));
+            let mount = Mount::with_disk(shared.machine(&host), options, disk).await?;
             mounts.push((host, RefCell::new(Rc::new(mount))));
         }
         let (plain, long_freezes) = (PlainClient::new(client), Cell::new(u64::from(seed.is_multiple_of(3))));

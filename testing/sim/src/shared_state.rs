@@ -36,6 +36,8 @@ pub(crate) struct SharedState {
     pub engines: Vec<Arc<dyn Engine>>,
     /// The bucket that all OSDs reach.
     pub(crate) bucket: Arc<crate::bucket::SimBucket>,
+    /// The disk cache that the mounts of random loads share.
+    pub cache_disk: Arc<crate::cache_disk::CacheDisk>,
     /// The engines in `engines`, with access to their simulated disks.
     osd_disks: Vec<Arc<MemoryEngine>>,
     controls: BTreeMap<String, HostControl>,
@@ -102,6 +104,7 @@ impl SharedState {
             machines: Mutex::default(),
             begun_faults: Mutex::default(),
             is_created: AtomicBool::new(false),
+            cache_disk: Arc::new(crate::cache_disk::CacheDisk::unreliable()),
             needs_recovery: AtomicBool::new(false),
             replacing: Mutex::new(Replacing::Unjoined),
             boots: AtomicU64::new(seed << 16),

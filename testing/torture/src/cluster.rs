@@ -145,14 +145,14 @@ impl Cluster {
             add_user().context("cannot add the user of the mounts")?;
         }
         // The clients have another group than the mount.
-        let mut mount_options = "allow_other";
+        let mut mount_options = "allow_other".to_owned();
         if options.has_all_features {
             // A mount reads the setting at its start.
             crate::admin::Admin(programs.admin.clone()).run(&["setting", "set", "acl", "on"])?;
-            mount_options = "allow_other,reflink";
+            mount_options = format!("allow_other,reflink,cache_dir={}", dir.join("disk-cache").display());
         }
         for client in 0..MOUNTS {
-            cluster.mount(client, dir.join(client_name(client)), mount_options)?;
+            cluster.mount(client, dir.join(client_name(client)), &mount_options)?;
         }
         Ok(cluster)
     }

@@ -6,11 +6,16 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use super::program::{self, Ending, Program};
 use super::{OWN_FAILURE, SERVER_VARIABLE, SUCCEEDED, namespaces};
 use crate::args::RunArgs;
 use crate::failure::Failure;
+
+/// The longest wait for the process of a server that has closed its output, and the pause between two looks.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Returns the exit code.
 pub fn run(args: &RunArgs, at: &Path) -> Result<u8, Failure> {
@@ -20,7 +25,7 @@ pub fn run(args: &RunArgs, at: &Path) -> Result<u8, Failure> {
     let mut server = Command::new("/proc/self/exe");
     server.arg0(line.next().unwrap_or_default()).args(line).env(SERVER_VARIABLE, "1");
     let mut server = server.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(local)?;
-    let words = server.stdout.take().into_iter().flat_map(|output| BufReader::new(output).split(0));
+    let words = server.stdout.iter_mut().flat_map(|output| BufReader::new(output).split(0));
     let words = Vec::from_iter(words.take(2).map_while(Result::ok).map(OsString::from_vec));
     let [process, workspace] = &words[..] else { return end_of(server).and(Ok(OWN_FAILURE)) };
 
@@ -50,7 +55,18 @@ fn tell(server: &Child, line: &str) {
 
 /// Waits until the server has ended. It has printed its own failure.
 fn end_of(mut server: Child) -> Result<(), Failure> {
-    match server.wait().map_err(|error| Failure::local("pando run", &error))? {
+    drop(server.stdin.take());
+    let last_word = server.stdout.take().and_then(|output| io::read_to_string(output).ok());
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    let status = loop {
+        match server.try_wait().map_err(|error| Failure::local("pando run", &error))? {
+            Some(status) => break status,
+            None if Instant::now() < deadline => std::thread::sleep(EXIT_POLL_INTERVAL),
+            None if last_word.as_deref() == Some(SUCCEEDED) => return Ok(()),
+            None => return Err(Failure::Printed(OWN_FAILURE)),
+        }
+    };
+    match status {
         status if status.success() => Ok(()),
         status if status.code() == Some(OWN_FAILURE.into()) => Err(Failure::Printed(OWN_FAILURE)),
         status => Err(Failure::Local(format!("the process of the mount has ended with {status}: run the job again"))),

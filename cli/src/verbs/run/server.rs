@@ -61,6 +61,16 @@ pub fn run(session: &Session, args: &RunArgs, at: &Path) -> Result<(), Failure> 
     })
 }
 
+/// Tells the front that all work is done. Whoever reads the output of the job must not wait for this process either.
+pub fn announce_end(has_succeeded: bool) {
+    if has_succeeded {
+        let _ = io::stdout().write_all(SUCCEEDED.as_bytes()).and_then(|()| io::stdout().flush());
+    }
+    if let Ok(null) = std::fs::File::options().write(true).open("/dev/null") {
+        let _ = rustix::stdio::dup2_stderr(&null).and_then(|()| rustix::stdio::dup2_stdout(&null));
+    }
+}
+
 struct Job<'a> {
     args: &'a RunArgs,
     at: &'a Path,

@@ -31,13 +31,14 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 /// Serves the mounter until `stop` is ready. Then ends all mounts, and waits until their changes are durable.
 ///
 /// The credentials of the mounts are files in `credentials`, which should be in memory. `timeout` limits each call to the
-/// cluster while a credential is checked.
+/// cluster while a credential is checked. Each mount gets `options`.
 ///
 /// # Errors
 /// The socket or the directory cannot be created.
 pub async fn run_mounter(
     socket: &Path,
     credentials: PathBuf,
+    options: Vec<String>,
     timeout: Duration,
     stop: impl Future<Output = ()>,
 ) -> io::Result<()> {
@@ -47,6 +48,7 @@ pub async fn run_mounter(
     mounts::detach_dead(|point| point.ends_with("globalmount") && point.iter().any(|name| name == DRIVER_NAME));
     let state = Arc::new(State {
         credentials,
+        options,
         timeout,
         locks: Locks::default(),
         processes: Mutex::default(),
@@ -73,6 +75,7 @@ struct Mounter(Arc<State>);
 
 struct State {
     credentials: PathBuf,
+    options: Vec<String>,
     timeout: Duration,
     /// Set under the lock of `processes`. No mount starts from then on, because nobody would end it in order.
     is_stopping: AtomicBool,
@@ -148,7 +151,7 @@ impl State {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Err(Status::unavailable("the mounter is stopping: the next one mounts the volume"));
         }
-        let process = Process::spawn(request, ino, credential)
+        let process = Process::spawn(request, &self.options, ino, credential)
             .map_err(|error| Status::internal(format!("cannot start `pando mount`: {error}")))?;
         processes.insert(request.dir.clone(), process.clone());
         Ok(process)

@@ -22,7 +22,12 @@ pub struct Process {
 }
 
 impl Process {
-    pub fn spawn(request: &proto::StartRequest, ino: u64, credential: Option<&Path>) -> io::Result<Self> {
+    pub fn spawn(
+        request: &proto::StartRequest,
+        own_options: &[String],
+        ino: u64,
+        credential: Option<&Path>,
+    ) -> io::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["--json", "--mons", &request.mons]).env_remove("PANDO_CREDENTIAL");
         if let Some(path) = credential {
@@ -32,7 +37,7 @@ impl Process {
             "mount",
             // The node driver does not name this option, because the mounter may be older than it.
             "--options=df_shared",
-            &format!("--options={}", request.options.join(",")),
+            &format!("--options={}", [&request.options[..], own_options].concat().join(",")),
             "--",
             &request.source,
             &request.dir,

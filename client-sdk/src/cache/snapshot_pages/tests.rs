@@ -15,7 +15,7 @@ fn directory(files: u64, size: u64, first: u64) -> Vec<DirEntry> {
         kind: FileKind::File.into(),
         attr: Some(Attr { size, ..Attr::default() }),
         placement: Some(Placement { home: DataHome::Inline.into(), ..Placement::default() }),
-        body: None,
+        ..DirEntry::default()
     };
     (0..files).map(entry).collect()
 }

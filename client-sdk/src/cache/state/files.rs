@@ -6,13 +6,12 @@ use bytes::Bytes;
 use pando_cluster_map::Feature;
 use pando_mds_core::api::BatchId;
 use pando_mds_core::object_history::sparse_objects;
-use pando_proto::mds::{Acquire, FileKind, InodeRecord, Placement};
+use pando_proto::mds::{Acquire, ContentId, FileKind, InodeRecord, Placement};
 use pando_proto::osd::ObjectToken;
 use pando_proto::{Errno, Ino};
 
 use super::CacheState;
 use crate::cache::effects::Effect;
-use crate::cache::extents::overlap;
 use crate::cache::leases::Lease;
 use crate::cache::types::{ContentVersion, Coverage, Need};
 use crate::cache::walks::VISIT_TIME;
@@ -45,8 +44,10 @@ pub(super) struct OpenInode {
 /// The sources of one read.
 pub(in crate::cache) struct ReadPlan {
     pub range: Range<u64>,
-    /// The part of the inline body in the range.
-    pub inline: Bytes,
+    /// The whole inline body.
+    pub body: Bytes,
+    /// The key in the disk cache, if the read may use one.
+    pub content: Option<ContentId>,
     /// The placement of the objects, and the number of bytes to read from them.
     pub objects: Option<(Placement, u64)>,
     /// The written data that are not stored yet.
@@ -231,9 +232,9 @@ impl CacheState {
             let request = Acquire { ino: ino.0, ..Acquire::default() };
             placement.token = Some(self.tokens.for_read(ino, placement).ok_or(Need::Lease(request))?);
         }
-        let inline = body.slice(overlap(0, body.len(), &range).unwrap_or_default());
+        let content = self.content_for_disk(ino);
         let ahead = objects.and_then(|_| self.content_version(ino, &inode, &lease));
-        Ok(ReadPlan { range, inline, objects: objects.map(|placement| (placement, stored)), parts, ahead })
+        Ok(ReadPlan { range, body, content, objects: objects.map(|placement| (placement, stored)), parts, ahead })
     }
 
     /// Returns the version of a file, if its objects cannot change without a change of the version (R64).

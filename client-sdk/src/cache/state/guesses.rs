@@ -448,7 +448,7 @@ impl CacheState {
         }
         let Some(stream) = self.streams.get_mut(&subtree) else { return };
         stream.pace.count_request(answer_bytes, now);
-        stream.acquire(Acquire { is_guess: true, ..request }, later, self.copy.begin_fetch(), now, &mut self.effects);
+        self.begin_acquire(subtree, Acquire { is_guess: true, ..request }, later);
     }
 
     /// Goes on after the answer to a request. `names` counts the names that it has brought.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use pando_cluster_map::Feature;
 use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::leases::LeasedCopy;
 use pando_proto::mds::log_entry::Action;
@@ -255,7 +256,8 @@ impl CacheState {
         }
         let written = sealed.content.parts.iter().map(|(_, bytes)| bytes.len() as u64).sum();
         let (size, ranges) = (sealed.content.end, sealed.content.bounds());
-        let report = Action::ObjectsWritten(ObjectsWritten { ino: ino.0, size, written, ranges });
+        let raises_version = self.map.current().supports(Feature::ContentIds);
+        let report = Action::ObjectsWritten(ObjectsWritten { ino: ino.0, size, written, ranges, raises_version });
         if let Err(error) = self.commit_data(ino, 0, report, Place::Report(ino, sealed.reservation)) {
             self.lose_data(ino, &LossReason::Seal(error));
             return None;

@@ -134,8 +134,7 @@ impl CacheState {
         if !stream.is_acquiring(request, now) {
             let more_files = self.files_to_prefetch(subtree, base, request);
             let whole = Acquire { more_files, waits_for_space: self.buffers.waits_for_space(), ..request.clone() };
-            let stream = self.streams.get_mut(&subtree).ok_or(AcquireError::NoStream)?;
-            stream.acquire(whole, None, self.copy.begin_fetch(), now, &mut self.effects);
+            self.begin_acquire(subtree, whole, None);
             self.guess_after_missed_name(subtree, request);
             self.send_guesses();
         }

@@ -184,5 +184,14 @@ fn get_placement() -> LogEntry {
 
 fn report(size: u64) -> LogEntry {
     let written = LARGE.len() as u64;
-    entry(0, Action::ObjectsWritten(ObjectsWritten { ino: FILE.0, size, written, ranges: vec![size - written, size] }))
+    entry(
+        0,
+        Action::ObjectsWritten(ObjectsWritten {
+            ino: FILE.0,
+            size,
+            written,
+            ranges: vec![size - written, size],
+            raises_version: false,
+        }),
+    )
 }

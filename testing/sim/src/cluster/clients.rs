@@ -63,8 +63,10 @@ pub(super) fn add_hot(cluster: &mut Cluster, plan: &Plan, number: u64) {
         let hasty = if last { SHORT_DEADLINE } else { CALL_DEADLINE };
         let mut hot = ContendingClient::new(client.with_deadline(hasty), number, seed, Arc::clone(&shared));
         if is_mount {
-            hot.mount =
-                Some(Mount::start(Machine::current(env, shared.control(&host)), CacheOptions::default()).await?);
+            let disk = seed.is_multiple_of(2).then(|| Arc::clone(&shared.cache_disk));
+            hot.mount = Some(
+                Mount::with_disk(Machine::current(env, shared.control(&host)), CacheOptions::default(), disk).await?,
+            );
         }
         hot.run(steps).await?;
         shared.worker_done();

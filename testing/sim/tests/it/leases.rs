@@ -7,6 +7,7 @@
 
 mod appends;
 mod data;
+mod disk;
 mod exclusive;
 mod far;
 mod fence;

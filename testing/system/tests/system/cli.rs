@@ -17,6 +17,7 @@ mod limits;
 mod mount;
 mod mount_caches;
 mod mount_datasets;
+mod mount_disk_cache;
 mod mount_habits;
 mod mount_paths;
 mod mount_points;

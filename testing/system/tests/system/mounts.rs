@@ -26,6 +26,8 @@ use tokio::task::JoinHandle;
 struct World {
     cluster: LocalCluster,
     mounts: Vec<(Mount, TempDir)>,
+    /// The directory of the disk cache that all mounts share if `PANDO_TEST_DISK_CACHE` is 1.
+    _cache: TempDir,
 }
 
 impl World {
@@ -36,8 +38,11 @@ impl World {
     }
 
     async fn mount(cluster: LocalCluster, mounts: usize) -> Option<Self> {
-        let options = MountOptions { credential: cluster.credential(), ..MountOptions::default() };
-        let mut world = Self { cluster, mounts: Vec::new() };
+        let cache = tempfile::tempdir().unwrap();
+        let cache_dir =
+            std::env::var("PANDO_TEST_DISK_CACHE").is_ok_and(|it| it == "1").then(|| cache.path().join("cache"));
+        let options = MountOptions { credential: cluster.credential(), cache_dir, ..MountOptions::default() };
+        let mut world = Self { cluster, mounts: Vec::new(), _cache: cache };
         for _ in 0..mounts {
             let dir = tempfile::tempdir().unwrap();
             let mons = world.cluster.mon_addresses().join(",");

@@ -3,7 +3,7 @@
 use crate::cli::mount_scripts::run_script;
 
 /// `total NAME` prints the sum of a counter of the mount that has the option `$metrics`.
-const HELPERS: &str = r#"
+pub const HELPERS: &str = r#"
 metrics=http=127.0.0.2:$port
 total() {
   exec 9<>/dev/tcp/127.0.0.2/$port; printf 'GET /metrics HTTP/1.0\r\nHost: 127.0.0.2\r\n\r\n' >&9
