@@ -1,6 +1,5 @@
 //! Open files.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -8,6 +7,7 @@ use fuser::{Errno, FileHandle};
 use pando_client::CachedFile;
 use pando_client::ReconnectingCache;
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 
 use crate::Result;
 use crate::appends::Appends;
@@ -17,7 +17,7 @@ use crate::convert::errno;
 #[derive(Debug)]
 pub struct Handles<T> {
     next: AtomicU64,
-    open: Mutex<HashMap<u64, Arc<T>>>,
+    open: Mutex<FxHashMap<u64, Arc<T>>>,
 }
 
 impl<T> Default for Handles<T> {

@@ -1,10 +1,10 @@
 //! Table of the owners that may have locks through this mount (R49).
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use fuser::{FileHandle, LockOwner};
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
 
 /// An owner that may have locks on a file, and the open file through which it took them.
@@ -26,7 +26,7 @@ pub struct FileLocks {
 
 /// The files on which programs of this mount may have locks.
 #[derive(Default)]
-pub struct LockTable(Mutex<HashMap<u64, Arc<FileLocks>>>);
+pub struct LockTable(Mutex<FxHashMap<u64, Arc<FileLocks>>>);
 
 impl LockTable {
     pub fn get(&self, ino: u64) -> Option<Arc<FileLocks>> {

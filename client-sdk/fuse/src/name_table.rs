@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use rustc_hash::FxHashMap;
+
 /// Time for which the kernel keeps a name that a lease covers. It bounds the wait for a name that cannot expire.
 pub const NAME_TIMEOUT: Duration = Duration::from_secs(1);
 /// That time in a tree which no other mount is meant to change. The compilers of a build then share their lookups.
@@ -59,18 +61,18 @@ pub enum Walk {
 #[derive(Default)]
 pub struct NameTable {
     /// The names that leases cover, by directory.
-    cached: HashMap<u64, Names>,
+    cached: FxHashMap<u64, Names>,
     cached_bytes: usize,
     budget_bytes: usize,
     /// No other mount is meant to change the tree, and no walk has had to wait for a timeout.
     is_private: bool,
-    expiring: HashMap<u64, Expiry>,
+    expiring: FxHashMap<u64, Expiry>,
     /// The number of requests that wait for the cluster while the kernel may hold the lock of a directory.
-    busy: HashMap<u64, usize>,
+    busy: FxHashMap<u64, usize>,
     /// The time until which the names of a directory are not cached.
-    contended: HashMap<u64, Instant>,
+    contended: FxHashMap<u64, Instant>,
     /// The time until which the names from the last listing of a directory count as fresh.
-    listed: HashMap<u64, Instant>,
+    listed: FxHashMap<u64, Instant>,
 }
 
 fn bytes_of(name: &[u8]) -> usize {

@@ -4,13 +4,14 @@
 //! If they show a change, the mount removes the pages before it answers.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::num::NonZeroUsize;
 use std::time::Instant;
 
 use fuser::FileAttr;
 use lru::LruCache;
 use pando_client::Metadata;
+use rustc_hash::FxHashMap;
 
 use crate::shrink::Shrink;
 
@@ -146,11 +147,11 @@ pub struct PageState {
 /// See the [module](self).
 #[derive(Debug)]
 pub struct Pages {
-    open: HashMap<u64, FilePages>,
+    open: FxHashMap<u64, FilePages>,
     /// The other files whose inodes the kernel has. A file that is missing here loses its pages at the next open.
     closed: BTreeMap<u64, FilePages>,
     /// The number of running writes that bypass the pages, by file.
-    direct_writes: HashMap<u64, usize>,
+    direct_writes: FxHashMap<u64, usize>,
     /// The last sizes of files that have no entry.
     sizes: LruCache<u64, u64>,
 }
@@ -158,7 +159,7 @@ pub struct Pages {
 impl Default for Pages {
     fn default() -> Self {
         let sizes = LruCache::new(MAX_SIZES);
-        Self { open: HashMap::new(), closed: BTreeMap::new(), direct_writes: HashMap::new(), sizes }
+        Self { open: FxHashMap::default(), closed: BTreeMap::new(), direct_writes: FxHashMap::default(), sizes }
     }
 }
 

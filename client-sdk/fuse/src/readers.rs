@@ -3,10 +3,10 @@
 //! A read takes the page first, and the size of the file after it, both without a lock. If the size rises in between, the
 //! zeros at the end of a removed page are read as data. So the size waits until each reader has slept, or has run on.
 
-use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 
 use crate::caller::{Activity, Processes};
 
@@ -32,7 +32,7 @@ struct Reader {
 
 /// See the [module](self).
 #[derive(Debug, Default)]
-pub struct Readers(Mutex<HashMap<u64, Vec<Reader>>>);
+pub struct Readers(Mutex<FxHashMap<u64, Vec<Reader>>>);
 
 impl Readers {
     /// Notes a thread whose read of a file goes on with the next answer.

@@ -52,6 +52,8 @@ pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     begin(mount, request, target, began, work, reply);
     if let Some(spinner) = mount.spinner.get()
         && !target.is_large
+        // The core is worth more to the work of several requests that wait.
+        && mount.waiting.lock().len() < 2
     {
         spinner.await_request(began);
     }
