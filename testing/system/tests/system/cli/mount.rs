@@ -195,7 +195,7 @@ fn cached_bytes(address: &str) -> u64 {
     let page = http_get(address, "localhost", "/metrics");
     let lines = page.lines().filter(|line| line.starts_with("pando_mount_cache_bytes{"));
     let sizes: Vec<u64> = lines.map(|line| line.rsplit_once(' ').unwrap().1.parse().unwrap()).collect();
-    assert_eq!(sizes.len(), 3, "inodes, names and bodies: {page}");
+    assert_eq!(sizes.len(), 4, "inodes, names, bodies and pages of a snapshot: {page}");
     sizes.iter().sum()
 }
 

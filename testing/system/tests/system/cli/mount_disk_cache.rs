@@ -57,8 +57,10 @@ fn r137_a_damaged_full_frozen_or_vanished_disk_costs_only_hits() {
         remount /d; wait_for rm -r disk/cache; fails cp /dev/zero disk/filler; read_all
         pando warm m 2>message; grep 'has not kept' message; grep 'disk cache' m.log; rm disk/filler; wait_for only_hits /d
         rm disk/cache/*/*.pack; trap 'fsfreeze -u disk' EXIT; fsfreeze -f disk
+        timeout 60 pando warm m; read_all; remount /d; timeout 60 pando warm m
+        # The job comes last, because its namespace keeps a copy of `m` until the disk answers.
         mkdir job; timeout -s KILL 60 sh -c '(pando run /d --at job -o cache_dir=disk/cache -- wc large && echo ended) 2>&1 | grep ended'
-        timeout 60 pando warm m; read_all; remount /d; timeout 60 pando warm m; fsfreeze -u disk; trap - EXIT
+        fsfreeze -u disk; trap - EXIT
         wait_for only_hits /d; remount /d; wait_for umount disk; read_all; pando warm m; [ -z "$(ls disk)" ]"#);
 }
 
