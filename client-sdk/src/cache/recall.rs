@@ -1,5 +1,6 @@
 //! The tasks that answer recalls and end turns (R29, R33, R39, R67). `state/recall.rs` decides each step of a recall.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_mds_core::leases::TURN_TIME;
@@ -11,6 +12,7 @@ use super::leases::TURN_IDLE_TIME;
 use super::running_recall::RunningRecall;
 use super::state::RecallWhileFull;
 use super::types::NoSpace;
+use crate::session::ReadHandle;
 
 impl Cache {
     /// Ends the answers in the outer cache that the leases on these directories have covered (R43).
@@ -58,6 +60,17 @@ impl Cache {
     /// Registers handles for files that were opened under a lease (R33).
     pub(super) async fn register_open_files(&self, subtree: SubtreeId, inodes: Vec<Ino>) {
         let handles = self.client().session().open_read_handles(subtree, &inodes, 0).await;
+        self.keep_handles(inodes, handles);
+    }
+
+    /// Registers a handle for an open file whose last name the cache is about to remove. The wait has no limit, because
+    /// the log would overtake a late registration, and the rank would delete the file (R33).
+    pub(super) async fn register_before_removal(&self, subtree: SubtreeId, ino: Ino) {
+        let handles = self.client().session().open_read_handles_within(subtree, &[ino], 0, Duration::MAX).await;
+        self.keep_handles(vec![ino], handles);
+    }
+
+    fn keep_handles(&self, inodes: Vec<Ino>, handles: Vec<Arc<ReadHandle>>) {
         for (ino, handle) in inodes.into_iter().zip(handles) {
             let mut state = self.lock();
             if state.accept_handle(ino) {

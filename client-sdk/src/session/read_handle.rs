@@ -34,6 +34,17 @@ impl Session {
         inodes: &[Ino],
         flags: u32,
     ) -> Vec<Arc<ReadHandle>> {
+        self.open_read_handles_within(subtree, inodes, flags, REGISTER_TIMEOUT).await
+    }
+
+    /// Opens such handles, and waits for their registration for up to `limit`.
+    pub async fn open_read_handles_within(
+        self: &Arc<Self>,
+        subtree: SubtreeId,
+        inodes: &[Ino],
+        flags: u32,
+        limit: Duration,
+    ) -> Vec<Arc<ReadHandle>> {
         let open = |ino: &Ino| {
             let record =
                 ReclaimedHandle { handle: self.new_handle(), ino: ino.0, flags: OpenFlag::Read as u32 | flags };
@@ -43,7 +54,7 @@ impl Session {
         let opened: Vec<_> = inodes.iter().map(open).collect();
         if !opened.is_empty() {
             let registering = Arc::clone(self).register(subtree, opened.clone());
-            let _ = tokio::time::timeout(REGISTER_TIMEOUT, tokio::spawn(registering)).await;
+            let _ = tokio::time::timeout(limit, tokio::spawn(registering)).await;
         }
         opened
     }

@@ -102,7 +102,8 @@ pub(super) fn add_snapshots(cluster: &mut Cluster, plan: &Plan) {
     let shared = Arc::clone(&cluster.shared);
     let written = Rc::clone(&history);
     cluster.client("client-0", move |env| async move {
-        let client = connect(&env, CALL_DEADLINE).await?;
+        // R19: a rename may wait for the end of a dead session, and each failover begins that time anew.
+        let client = connect(&env, 3 * CALL_DEADLINE).await?;
         let writer = if seed % 2 == 1 {
             Writer::Mount(
                 Mount::start(Machine::current(env, shared.control("client-0")), CacheOptions::default()).await?,
