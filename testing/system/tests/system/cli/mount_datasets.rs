@@ -6,9 +6,9 @@ use crate::cli::mount_scripts::run_script;
 pub const HELPERS: &str = r#"
 metrics=http=127.0.0.2:$port
 total() {
-  exec 9<>/dev/tcp/127.0.0.2/$port; printf 'GET /metrics HTTP/1.0\r\nHost: 127.0.0.2\r\n\r\n' >&9
+  printf 'GET /metrics HTTP/1.0\r\nHost: 127.0.0.2\r\n\r\n' >&9
   awk "/^pando_mount_$1/ { sum += \$NF } END { print sum }" <&9
-}
+} 9<>/dev/tcp/127.0.0.2/$port
 make_dataset() (
   mkdir -p $1/{flat,empty}; cd $1; seq 7000 | split -a 3 -l 10 - flat/
   for n in {1..10}; do mkdir $n; seq $n 300 | split -l 10 - $n/; done

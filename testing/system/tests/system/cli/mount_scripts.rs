@@ -70,7 +70,11 @@ pub fn run_script(script: &str) {
     let stand_in = if split::is_on() { format!("{}:", split::DIRECTORY) } else { String::new() };
     command.env("PATH", format!("{stand_in}{}:{}", pando.parent().unwrap().display(), std::env::var("PATH").unwrap()));
     let status = command.stdout(log.as_file().try_clone().unwrap()).stderr(log.as_file().try_clone().unwrap()).status();
-    assert!(status.unwrap().success(), "{}", String::from_utf8_lossy(&std::fs::read(log.path()).unwrap()));
+    let status = status.unwrap();
+    let log = String::from_utf8_lossy(&std::fs::read(log.path()).unwrap()).into_owned();
+    // A summary of the failures has only the first lines of this message.
+    let last: Vec<&str> = log.lines().rev().take(12).collect();
+    assert!(status.success(), "{status}; the last lines, backwards: {last:?}\n{log}");
 }
 
 #[test]
