@@ -17,6 +17,7 @@ use super::inode::{Inode, metadata_of};
 use super::losses::lost_changes;
 use super::read_ahead::ReadAhead;
 use super::read_retry::ReadRetry;
+use super::recall::await_briefly;
 use super::state::{CacheState, RequestKind};
 use super::sync::SYNC_PATIENCE;
 use super::types::{ContentVersion, Covered};
@@ -202,7 +203,7 @@ impl CachedFile {
     pub async fn mark_running(&mut self) {
         if !std::mem::replace(&mut self.is_running, true) && self.cache.lock().begin_run(self.ino) {
             let subtree = self.cache.lock().subtree_of(&[self.ino]);
-            Box::pin(self.cache.register_programs(subtree, vec![self.ino])).await;
+            Box::pin(await_briefly(self.cache.clone().register_programs(subtree, vec![self.ino]))).await;
         }
     }
 

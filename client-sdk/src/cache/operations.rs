@@ -51,7 +51,7 @@ impl Cache {
                 Err(Need::Handle(subtree, ino)) => {
                     // R61: the removal of the file goes on if the log waits for space.
                     let _ = self.sync_logs(&[subtree], Duration::ZERO).await;
-                    Box::pin(self.register_before_removal(subtree, ino)).await;
+                    Box::pin(self.clone().register_open_files(subtree, vec![ino])).await;
                 }
             }
         }

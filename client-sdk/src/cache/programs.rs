@@ -7,7 +7,7 @@ use super::handle::Cache;
 
 impl Cache {
     /// Registers a handle for each program, which lasts until its last run ends.
-    pub(super) async fn register_programs(&self, subtree: SubtreeId, programs: Vec<Ino>) {
+    pub(super) async fn register_programs(self, subtree: SubtreeId, programs: Vec<Ino>) {
         let handles = self.client().session().open_read_handles(subtree, &programs, OpenFlag::Execute as u32).await;
         for (ino, handle) in programs.into_iter().zip(handles) {
             let mut state = self.lock();

@@ -1,6 +1,5 @@
 //! The tasks that answer recalls and end turns (R29, R33, R39, R67). `state/recall.rs` decides each step of a recall.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use pando_mds_core::leases::TURN_TIME;
@@ -12,7 +11,17 @@ use super::leases::TURN_IDLE_TIME;
 use super::running_recall::RunningRecall;
 use super::state::RecallWhileFull;
 use super::types::NoSpace;
-use crate::session::ReadHandle;
+
+/// Longest time that the end of a lease waits for a registration. A longer wait would endanger the log (R40).
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Waits a short time for the registration of handles, which then goes on in the background.
+pub(super) async fn await_briefly(registration: impl Future<Output = ()> + Send + 'static) {
+    let mut registration = Box::pin(registration);
+    if tokio::time::timeout(REGISTER_TIMEOUT, &mut registration).await.is_err() {
+        tokio::spawn(registration);
+    }
+}
 
 impl Cache {
     /// Ends the answers in the outer cache that the leases on these directories have covered (R43).
@@ -38,9 +47,9 @@ impl Cache {
             self.invalidate_dirs(&running.held).await;
             let open = self.lock().stop_reads(&running);
             // R33: after the answer, another session may remove these files.
-            self.register_open_files(running.subtree, open).await;
+            await_briefly(self.clone().register_open_files(running.subtree, open)).await;
             let programs = self.lock().unregistered_programs_in(&running.held);
-            self.register_programs(running.subtree, programs).await;
+            await_briefly(self.clone().register_programs(running.subtree, programs)).await;
         }
         self.update(|state| state.finish_recall(&running));
     }
@@ -57,20 +66,10 @@ impl Cache {
         self.wait_unless_full(patience, |state| state.progress_of_recall(running)).await
     }
 
-    /// Registers handles for files that were opened under a lease (R33).
-    pub(super) async fn register_open_files(&self, subtree: SubtreeId, inodes: Vec<Ino>) {
+    /// Registers handles for files that were opened under a lease (R33). A file has its handle only after the answer,
+    /// because a removal in the log could overtake the request.
+    pub(super) async fn register_open_files(self, subtree: SubtreeId, inodes: Vec<Ino>) {
         let handles = self.client().session().open_read_handles(subtree, &inodes, 0).await;
-        self.keep_handles(inodes, handles);
-    }
-
-    /// Registers a handle for an open file whose last name the cache is about to remove. The wait has no limit, because
-    /// the log would overtake a late registration, and the rank would delete the file (R33).
-    pub(super) async fn register_before_removal(&self, subtree: SubtreeId, ino: Ino) {
-        let handles = self.client().session().open_read_handles_within(subtree, &[ino], 0, Duration::MAX).await;
-        self.keep_handles(vec![ino], handles);
-    }
-
-    fn keep_handles(&self, inodes: Vec<Ino>, handles: Vec<Arc<ReadHandle>>) {
         for (ino, handle) in inodes.into_iter().zip(handles) {
             let mut state = self.lock();
             if state.accept_handle(ino) {

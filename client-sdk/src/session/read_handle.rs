@@ -14,8 +14,6 @@ use super::{CallResult, Destination, Session};
 
 /// Time limit for the close of a handle.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest time that the end of a lease waits for the registration. A longer wait would endanger the log (R40).
-const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle that keeps a file after its removal. Dropping it closes the handle in the background.
 pub(crate) struct ReadHandle {
@@ -34,17 +32,6 @@ impl Session {
         inodes: &[Ino],
         flags: u32,
     ) -> Vec<Arc<ReadHandle>> {
-        self.open_read_handles_within(subtree, inodes, flags, REGISTER_TIMEOUT).await
-    }
-
-    /// Opens such handles, and waits for their registration for up to `limit`.
-    pub async fn open_read_handles_within(
-        self: &Arc<Self>,
-        subtree: SubtreeId,
-        inodes: &[Ino],
-        flags: u32,
-        limit: Duration,
-    ) -> Vec<Arc<ReadHandle>> {
         let open = |ino: &Ino| {
             let record =
                 ReclaimedHandle { handle: self.new_handle(), ino: ino.0, flags: OpenFlag::Read as u32 | flags };
@@ -54,7 +41,7 @@ impl Session {
         let opened: Vec<_> = inodes.iter().map(open).collect();
         if !opened.is_empty() {
             let registering = Arc::clone(self).register(subtree, opened.clone());
-            let _ = tokio::time::timeout(limit, tokio::spawn(registering)).await;
+            let _ = tokio::spawn(registering).await;
         }
         opened
     }
