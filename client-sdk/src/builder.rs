@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use pando_disk_cache::{ContentStore, DiskCache};
 use pando_mon_client::MonClient;
+use pando_notes::Notes;
 use pando_proto::Errno;
 use pando_proto::mds::Caller;
 use pando_rpc::tls::TlsNet;
 use pando_rpc::{Clock, Net, Shutdown, SystemClock, TcpNet};
 
 use crate::disk::SessionDisk;
-use crate::session::Session;
+use crate::session::{EarlierSession, Session};
 use crate::{Client, Error, ReconnectingClient, Result};
 
 /// Deadline of a call, unless the caller sets another one.
@@ -48,6 +49,7 @@ pub struct ClientBuilder {
     cache_dir: Option<(PathBuf, Option<u64>)>,
     /// The open disk cache. The later sessions of a reconnecting client share it.
     store: Arc<OnceLock<Arc<dyn ContentStore>>>,
+    notes: Notes,
 }
 
 impl ClientBuilder {
@@ -62,6 +64,7 @@ impl ClientBuilder {
             data_threads: 0,
             cache_dir: None,
             store: Arc::default(),
+            notes: Notes::default(),
             caller: Caller::default(),
             deadline: DEFAULT_DEADLINE,
             connect_limit: None,
@@ -139,6 +142,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Keeps the notes with which another process can continue the session, and continues the one that they name (R139).
+    /// Only mounts use this call, and it may change in any release.
+    #[doc(hidden)]
+    pub fn notes(mut self, notes: Notes) -> Self {
+        self.notes = notes;
+        self
+    }
+
     /// Replaces TCP by another network, for simulations.
     pub fn net(mut self, net: Arc<dyn Net>) -> Self {
         self.net = net;
@@ -174,12 +185,17 @@ impl ClientBuilder {
         let mon =
             MonClient::new(Arc::clone(&self.net), self.mons)?.with_limit(self.connect_limit.unwrap_or(self.deadline));
         let mounted_path = self.mounted_path.as_os_str().as_encoded_bytes();
-        let (client, map) = mon.register_mount(&self.description, mounted_path, self.wants_reduced_map).await?;
+        let earlier = EarlierSession::find(&self.notes);
+        let nonce = earlier.as_ref().map(|earlier| earlier.nonce.clone());
+        let (client, map) =
+            mon.register_with_nonce(nonce, &self.description, mounted_path, self.wants_reduced_map).await?;
+        let is_continued = earlier.map_or(Ok(false), |earlier| earlier.is_continued_by(client, &map))?;
         let shutdown = Shutdown::default();
         let map = mon.watch(map, shutdown.clone());
         let mut session = Session::new(client, self.net, self.clock, map, Some(mon), shutdown);
         session.disk =
             self.store.get().map(|store| SessionDisk::new(Arc::clone(store), &identity, session.map.clone()));
+        session.keep_notes(self.notes, is_continued);
         session.objects.allow_data_threads(self.data_threads);
         let client = Client::new(session, self.caller, self.deadline);
         client.session().spawn_background();

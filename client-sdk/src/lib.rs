@@ -62,6 +62,8 @@ pub use cache::{
     Cache, CacheContents, CacheOptions, CachedFile, Coverage, Covered, Inode, Loan, OuterCache, SnapshotCache,
     SnapshotFile,
 };
+#[doc(hidden)]
+pub use cache::{Inheritance, InheritedFile};
 pub use client::Client;
 pub use error::{Error, Result};
 pub use file::{File, OpenOptions};

@@ -124,6 +124,15 @@ impl Checked {
         (self.base.map_or(0, |base| base.ino), self.names.slice(..end))
     }
 
+    /// Returns the inode and the subtree of the base, and the names.
+    pub fn to_note(&self) -> ([u64; 2], &[u8]) {
+        (self.base.map_or([0, ROOT_SUBTREE.0], |base| [base.ino, base.subtree.0]), &self.names)
+    }
+
+    pub fn from_note([ino, subtree]: [u64; 2], names: Bytes) -> Self {
+        Self { original: names.clone(), names, base: Some(Base { ino, subtree: SubtreeId(subtree) }) }
+    }
+
     /// The path as a request names it.
     pub fn target(&self) -> Target {
         Target { base: self.base.map_or(0, |base| base.ino), path: self.names.clone() }

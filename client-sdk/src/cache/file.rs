@@ -145,7 +145,13 @@ impl Inode<'_> {
         Ok((Box::new(File::new(open, false)), metadata))
     }
 
-    fn opened(&self, state: &mut CacheState, ino: Ino, is_writable: bool, remote: Option<Box<File>>) -> CachedFile {
+    pub(super) fn opened(
+        &self,
+        state: &mut CacheState,
+        ino: Ino,
+        is_writable: bool,
+        remote: Option<Box<File>>,
+    ) -> CachedFile {
         let reported_losses = state.open_file(ino);
         CachedFile {
             cache: self.cache.clone(),

@@ -81,6 +81,7 @@ impl DerefMut for LockedState<'_> {
 
 impl Drop for LockedState<'_> {
     fn drop(&mut self) {
+        self.end_step();
         if self.has_effects() {
             self.carry_out_effects();
         }
@@ -97,6 +98,7 @@ impl Cache {
     pub(super) fn new(client: Client, options: CacheOptions, outer: Option<Arc<dyn OuterCache>>) -> Self {
         let session = client.session();
         let mut state = CacheState::new(session.client, Arc::clone(&session.clock), session.map.clone(), options);
+        state.keep_notes(&session.notes, session.numbers_after);
         if session.disk.is_some() {
             state.enable_disk();
         }

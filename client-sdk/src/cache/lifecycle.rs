@@ -31,8 +31,8 @@ impl Cache {
     pub async fn inherit_losses(&self, ended: &Self) {
         ended.wait_until(|state| state.has_ended()).await;
         // The lock of the ended cache is taken before the lock of its successor.
-        let ended = ended.lock();
-        self.lock().inherit_losses(&ended);
+        let mut ended = ended.lock();
+        self.lock().inherit_losses(&mut ended);
     }
 
     /// Waits until all earlier changes are durable (R41).
@@ -67,7 +67,7 @@ impl Cache {
         synced
     }
 
-    async fn store_all(&self, patience: Duration) -> Result<(), NoSpace> {
+    pub(super) async fn store_all(&self, patience: Duration) -> Result<(), NoSpace> {
         // The data go first, because they add entries to the logs.
         let dirty = self.lock().dirty_files();
         let written = self.write_back(&dirty, patience).await;

@@ -5,12 +5,15 @@ use std::fmt;
 use std::num::NonZeroUsize;
 
 use lru::LruCache;
+use pando_notes::{Kind, Note, Notes};
 use pando_proto::{Errno, Ino};
 
 use crate::Error;
 
 /// Number of closed files whose lost changes the cache remembers.
 const MAX_CLOSED_FILES: NonZeroUsize = NonZeroUsize::new(16 * 1024).unwrap();
+/// The key of the note about a loss that no sync of the whole cache has reported.
+const WHOLE_CACHE: Ino = Ino(0);
 
 /// Step at which a buffer could not become an entry of the log. Each of them breaks an invariant of the cache.
 #[derive(Debug)]
@@ -29,6 +32,8 @@ pub(super) enum SealError {
 #[derive(Debug)]
 pub(super) enum LossReason {
     SessionEnded,
+    /// An earlier process has ended before the rank confirmed the change (R141).
+    Crash,
     SubtreeRemoved,
     /// The rank has refused the log, with this explanation (R40).
     Revoked(String),
@@ -55,6 +60,7 @@ impl fmt::Display for LossReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::SessionEnded => f.write_str("the session has ended"),
+            Self::Crash => f.write_str("the process of the mount has died before the cluster confirmed them"),
             Self::SubtreeRemoved => f.write_str("the subtree does not exist any more"),
             Self::Revoked(explanation) => f.write_str(explanation),
             Self::RecalledWhileFull => f.write_str("the cluster is full, and another client needs the directory"),
@@ -91,11 +97,20 @@ pub(super) struct Losses {
     closed: LruCache<Ino, Errno>,
     /// The error of a loss that no sync of the whole cache has reported.
     unreported: Option<Errno>,
+    pub notes: Notes,
+    /// The notes of all unreported losses.
+    noted: BTreeMap<Ino, Note>,
 }
 
 impl Losses {
     pub fn new() -> Self {
-        Self { open: BTreeMap::new(), closed: LruCache::new(MAX_CLOSED_FILES), unreported: None }
+        Self {
+            open: BTreeMap::new(),
+            closed: LruCache::new(MAX_CLOSED_FILES),
+            unreported: None,
+            notes: Notes::default(),
+            noted: BTreeMap::new(),
+        }
     }
 
     /// Returns true if no file has losses.
@@ -109,28 +124,58 @@ impl Losses {
         tracing::error!(%ino, ?name, %reason, "changes of a file are lost: write the file again");
         // Nobody expects the data of a removed file after a sync.
         if !matches!(reason, LossReason::RemovedWhileFull) {
-            self.unreported = Some(reason.errno());
+            self.add_to_cache(reason.errno());
         }
         self.add_to_file(ino, is_open, reason.errno());
     }
 
+    fn note(&mut self, ino: Ino, errno: Errno) {
+        self.noted.insert(ino, self.notes.add(Kind::Unreported, &[ino.0, errno.0 as u64]));
+    }
+
+    fn add_to_cache(&mut self, errno: Errno) {
+        self.unreported = Some(errno);
+        self.note(WHOLE_CACHE, errno);
+    }
+
+    fn add_to_closed(&mut self, ino: Ino, errno: Errno) {
+        if let Some((forgotten, _)) = self.closed.push(ino, errno).filter(|(other, _)| *other != ino) {
+            self.noted.remove(&forgotten);
+        }
+    }
+
     fn add_to_file(&mut self, ino: Ino, is_open: bool, errno: Errno) {
+        self.note(ino, errno);
         if is_open {
             let losses = self.open.entry(ino).or_insert(OpenLosses { count: 0, reported: 0, errno });
             losses.count += 1;
             losses.errno = errno;
         } else {
-            self.closed.put(ino, errno);
+            self.add_to_closed(ino, errno);
         }
     }
 
     /// Takes over the unreported losses of another cache.
-    pub fn inherit(&mut self, other: &Self, is_open: impl Fn(Ino) -> bool) {
+    pub fn inherit(&mut self, other: &mut Self, is_open: impl Fn(Ino) -> bool) {
         let open = other.open.iter().filter(|(_, losses)| losses.count > losses.reported);
         for (ino, errno) in other.closed.iter().chain(open.map(|(ino, losses)| (ino, &losses.errno))) {
             self.add_to_file(*ino, is_open(*ino), *errno);
         }
-        self.unreported = other.unreported;
+        if let Some(errno) = other.unreported {
+            self.add_to_cache(errno);
+        }
+        other.noted.clear();
+    }
+
+    /// Takes over the unreported losses of an earlier process.
+    pub fn inherit_notes(&mut self, is_open: impl Fn(Ino) -> bool) {
+        for found in self.notes.clone().inherited(Kind::Unreported) {
+            let [ino, errno] = found.words();
+            match Ino(ino) {
+                WHOLE_CACHE => self.add_to_cache(Errno(errno as i32)),
+                ino => self.add_to_file(ino, is_open(ino), Errno(errno as i32)),
+            }
+        }
     }
 
     /// Notes an open of a file. Returns the number of its losses that this open need not report.
@@ -145,8 +190,15 @@ impl Losses {
     /// Notes the end of the last open of a file.
     pub fn close(&mut self, ino: Ino) {
         if let Some(losses) = self.open.remove(&ino).filter(|losses| losses.count > losses.reported) {
-            self.closed.put(ino, losses.errno);
+            self.add_to_closed(ino, losses.errno);
+        } else {
+            self.end_note(ino);
         }
+    }
+
+    /// Ends the note of a file whose opens have all reported its losses.
+    pub fn end_note(&mut self, ino: Ino) {
+        self.noted.remove(&ino);
     }
 
     /// Returns true if changes of an inode were lost, and no call has reported that.
@@ -166,11 +218,12 @@ impl Losses {
         if !self.is_unreported(ino) {
             return None;
         }
-        self.closed.pop(&ino).or_else(|| self.report_open(ino).map(|(_, errno)| errno))
+        self.closed.pop(&ino).inspect(|_| self.end_note(ino)).or_else(|| self.report_open(ino).map(|(_, errno)| errno))
     }
 
     /// Returns the error of the last loss since the previous call.
     pub fn report_all(&mut self) -> Option<Errno> {
+        self.noted.remove(&WHOLE_CACHE);
         self.unreported.take()
     }
 }
@@ -209,7 +262,7 @@ mod tests {
         }
         ended.report_open(Ino(8));
         let mut next = Losses::new();
-        next.inherit(&ended, |_| false);
+        next.inherit(&mut ended, |_| false);
         assert_eq!([FILE, Ino(8)].map(|ino| next.is_unreported(ino)), [true, false]);
         assert_eq!(next.report_all(), Some(Errno::EIO));
     }

@@ -14,6 +14,7 @@
 //! | `read_ahead.rs` | the data that are fetched ahead for an open file |
 //! | `snapshot.rs` | [`SnapshotCache`]: reads in a snapshot, which need no leases |
 //! | `scratch.rs` | the writes to open files that have no name |
+//! | `succession.rs` | the open files and the losses of an earlier process |
 //! | `handle.rs`, `io.rs` | [`Cache`] itself: the lock around the state, and the execution of effects |
 //!
 //! No file of the second table imports from the shell, or from a row above its own.
@@ -21,7 +22,7 @@
 //! | state | contents |
 //! |---|---|
 //! | `state.rs`, `state/` | `CacheState`: all parts together, and the steps that change them |
-//! | `leases.rs`, `losses.rs`, `stream.rs`, `tokens.rs`, `walks.rs`, `effects.rs`, `buffers.rs`, `log.rs` | the parts of the state |
+//! | `leases.rs`, `losses.rs`, `stream.rs`, `tokens.rs`, `unstored.rs`, `walks.rs`, `effects.rs`, `buffers.rs`, `log.rs` | the parts of the state |
 //! | `types.rs`, `extents.rs`, `prefetch.rs`, `running_recall.rs`, `snapshot_pages.rs`, `space.rs`, `suffixes.rs`, `window.rs` | plain data |
 
 mod attach;
@@ -51,10 +52,12 @@ mod space;
 pub use sharing::Loan;
 mod state;
 mod stream;
+mod succession;
 mod suffixes;
 mod sync;
 mod tokens;
 mod types;
+mod unstored;
 mod walks;
 mod window;
 mod write_back;
@@ -63,4 +66,5 @@ pub use self::file::CachedFile;
 pub use self::handle::Cache;
 pub use self::inode::Inode;
 pub use self::snapshot::{SnapshotCache, SnapshotFile};
+pub use self::succession::{Inheritance, InheritedFile};
 pub use self::types::{CacheContents, CacheOptions, Coverage, Covered, OuterCache};

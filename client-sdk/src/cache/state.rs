@@ -10,6 +10,7 @@
 //! | `guesses.rs` | requests for the leases and records that a program will probably need |
 //! | `disk.rs` | requests for bodies go to the disk cache first |
 //! | `recall.rs` | a recall, from its arrival to its answer |
+//! | `succession.rs` | notes for a later process, and the losses of an earlier one |
 //! | `kept.rs` | the copy of a directory stays between two leases |
 //! | `give_back.rs`, `turns.rs` | the cache gives back leases that are idle, too many, or wanted by another session |
 
@@ -24,6 +25,7 @@ mod progress;
 mod recall;
 mod seal;
 mod streams;
+mod succession;
 mod turns;
 
 use std::collections::BTreeMap;
@@ -56,6 +58,7 @@ use super::space::SpaceLimits;
 use super::stream::Stream;
 use super::tokens::Tokens;
 use super::types::{CacheContents, CacheOptions, Coverage, Need};
+use super::unstored::Unstored;
 use super::walks::Walks;
 
 /// Time between two checks for leases that have ended by time.
@@ -96,6 +99,8 @@ pub(super) struct CacheState {
     buffers: WriteBuffers,
     /// The changes that could not be stored.
     losses: Losses,
+    /// The changes that a crash would lose.
+    unstored: Unstored,
     /// The signed tokens for objects.
     tokens: Tokens,
     /// The open files.
@@ -133,6 +138,7 @@ impl CacheState {
             disk: None,
             buffers: WriteBuffers::default(),
             losses: Losses::new(),
+            unstored: Unstored::default(),
             tokens: Tokens::new(),
             open: BTreeMap::new(),
             streams: BTreeMap::new(),

@@ -215,6 +215,8 @@ impl OpenFile {
         let session = client.session();
         session.announce_handles(client.deadline()).await.map_err(|error| Error::from(error).at(path.original()))?;
         let handle = session.new_handle();
+        // R139: the rank has the handle before this process has the answer.
+        let _opening = session.notes.add(pando_notes::Kind::Handle, &[handle, 0, path.to_note().0[1]]);
         let request = OpenRequest {
             caller: client.caller(),
             target: Some(path.target()),

@@ -8,10 +8,15 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use pando_cluster_map::ClusterMap;
+use pando_notes::{Kind, Note, Notes};
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::ReclaimedHandle;
 use pando_proto::{ClientId, Epoch, Errno, Error, Rank, Reason, SubtreeId};
 use tokio::sync::{Notify, watch};
+
+/// The words of the note about a handle that change.
+const SUBTREE_WORD: usize = 2;
+const FLAGS_WORD: usize = 3;
 
 /// One process of a rank as the owner of a subtree under one epoch. When any of these values changes, the new owner
 /// does not know the open handles of the subtree.
@@ -38,6 +43,7 @@ struct OpenHandle {
     /// The handle as a reclaim sends it.
     record: ReclaimedHandle,
     state: HandleState,
+    note: Note,
 }
 
 /// State of the reclaims of one subtree.
@@ -119,15 +125,25 @@ pub(super) struct Handles {
     pub leased_epochs: BTreeMap<SubtreeId, Epoch>,
     /// This signal wakes reclaims and closes that wait for a change of these fields.
     pub changed: Arc<Notify>,
+    pub notes: Notes,
+    /// The open files of an earlier process have no handles yet, so no reclaim may end (R139).
+    pub awaits_inheritance: bool,
+    /// The handles for reads that this process may go on using, by their inodes.
+    pub adoptable: BTreeMap<u64, u64>,
 }
 
 impl Handles {
     /// Adds an open handle. Returns the number of the last reclaim round of its subtree.
     pub fn insert(&mut self, handle: ReclaimedHandle, subtree: SubtreeId) -> u64 {
+        let note = self.notes.add(Kind::Handle, &[handle.handle, handle.ino, subtree.0, handle.flags.into()]);
         self.remove(handle.handle);
         self.by_subtree.insert((subtree, handle.handle));
-        self.open.insert(handle.handle, OpenHandle { subtree, record: handle, state: HandleState::Open });
+        self.open.insert(handle.handle, OpenHandle { subtree, record: handle, state: HandleState::Open, note });
         self.reclaim_round(subtree)
+    }
+
+    pub fn contains(&self, handle: u64) -> bool {
+        self.open.contains_key(&handle)
     }
 
     pub fn remove(&mut self, handle: u64) {
@@ -143,6 +159,7 @@ impl Handles {
             && matches!(open.state, HandleState::Open)
         {
             open.state = HandleState::Closing;
+            open.note.set(FLAGS_WORD, 0);
             self.changed.notify_waiters();
         }
     }
@@ -159,6 +176,7 @@ impl Handles {
         if let Some(open) = self.open.get_mut(&handle) {
             self.by_subtree.remove(&(open.subtree, handle));
             open.subtree = to;
+            open.note.set(SUBTREE_WORD, to.0);
             self.by_subtree.insert((to, handle));
         }
     }
@@ -229,7 +247,7 @@ impl Handles {
     }
 
     /// Moves the handles of merged subtrees to the subtrees that these were merged into.
-    fn follow_merges(&mut self, map: &ClusterMap) {
+    pub fn follow_merges(&mut self, map: &ClusterMap) {
         let mut last = None;
         while let Some(subtree) = self.subtree_after(last) {
             last = Some(subtree);
@@ -339,7 +357,7 @@ impl Handles {
             return NextStep::Done;
         }
         let has_ended = |(id, epoch): (&SubtreeId, &Epoch)| map.subtrees.get(id).is_none_or(|now| now.epoch != *epoch);
-        let (mut waits, mut start) = (self.leased_epochs.iter().any(has_ended), Vec::new());
+        let (mut waits, mut start) = (self.awaits_inheritance || self.leased_epochs.iter().any(has_ended), Vec::new());
         for other in self.subtrees_with_handles().into_iter().filter(|other| *other != subtree) {
             let reclaim = self.reclaims.entry(other).or_default();
             if reclaim.finished_round_epoch >= since_epoch {
@@ -358,7 +376,7 @@ impl Handles {
     }
 
     /// Returns the subtrees in which the session has open handles.
-    fn subtrees_with_handles(&self) -> Vec<SubtreeId> {
+    pub fn subtrees_with_handles(&self) -> Vec<SubtreeId> {
         let (mut found, mut last) = (Vec::new(), None);
         while let Some(subtree) = self.subtree_after(last) {
             last = Some(subtree);

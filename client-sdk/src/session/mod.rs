@@ -6,6 +6,7 @@
 //! | `targets.rs`, `routes.rs` | the way of a path through several subtrees; remembered routes |
 //! | `handles.rs`, `reclaim.rs` | open handles, and their registration with new owners (R19) |
 //! | `read_handle.rs` | handles for files that were opened under a lease (R33) |
+//! | `succession.rs` | the session of an earlier process goes on (R139) |
 //! | `connection.rs`, `outgoing.rs` | the stream to one rank, and the frames on it |
 //! | `inline_limits.rs` | inline limits of directories |
 //! | `window.rs` | request numbers (R9) |
@@ -18,6 +19,7 @@ mod outgoing;
 mod read_handle;
 mod reclaim;
 mod routes;
+mod succession;
 mod targets;
 mod window;
 
@@ -30,6 +32,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use pando_cluster_map::Subtree;
 use pando_mon_client::{Awaited, MapWatch, MonClient, Waiting};
+use pando_notes::{Note, Notes};
 use pando_osd_client::ObjectClient;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{CloseRequest, Operation, operation::Op};
@@ -47,6 +50,7 @@ use inline_limits::InlineLimits;
 use outgoing::Message;
 pub(crate) use read_handle::ReadHandle;
 use routes::RouteCache;
+pub(crate) use succession::EarlierSession;
 use window::Window;
 
 use crate::replace::Temporaries;
@@ -75,6 +79,13 @@ pub(crate) struct Session {
     pub temporaries: Temporaries,
     /// The disk cache, if the client has one.
     pub disk: Option<crate::disk::SessionDisk>,
+    /// The facts that a later process needs, and the one that names this session.
+    pub notes: Notes,
+    own_note: Note,
+    /// An earlier process has begun the session.
+    pub is_continued: bool,
+    /// The numbers of requests, handles, writes and lease streams are above this one.
+    pub numbers_after: u64,
     /// The window of open request numbers. All ranks share it (R9).
     window: Arc<Window>,
     /// The connections to ranks. A connection is never removed.
@@ -131,6 +142,10 @@ impl Session {
             inline_limits: InlineLimits::default(),
             temporaries: Temporaries::default(),
             disk: None,
+            notes: Notes::default(),
+            own_note: Note::default(),
+            is_continued: false,
+            numbers_after: 0,
             window: Arc::new(Window::new()),
             connections: Mutex::default(),
             handles: Mutex::default(),

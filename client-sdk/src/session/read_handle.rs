@@ -13,7 +13,7 @@ use super::reclaim::HANDLES_PER_RECLAIM;
 use super::{CallResult, Destination, Session};
 
 /// Time limit for the close of a handle.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A handle that keeps a file after its removal. Dropping it closes the handle in the background.
 pub(crate) struct ReadHandle {
@@ -33,8 +33,9 @@ impl Session {
         flags: u32,
     ) -> Vec<Arc<ReadHandle>> {
         let open = |ino: &Ino| {
-            let record =
-                ReclaimedHandle { handle: self.new_handle(), ino: ino.0, flags: OpenFlag::Read as u32 | flags };
+            let adopted = if flags == 0 { self.handles.lock().adoptable.remove(&ino.0) } else { None };
+            let handle = adopted.unwrap_or_else(|| self.new_handle());
+            let record = ReclaimedHandle { handle, ino: ino.0, flags: OpenFlag::Read as u32 | flags };
             self.handles.lock().insert(record, subtree);
             Arc::new(ReadHandle { session: Arc::clone(self), record })
         };

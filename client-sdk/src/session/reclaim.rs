@@ -42,7 +42,7 @@ impl Session {
         }
     }
 
-    fn start_reclaim(self: &Arc<Self>, subtree: SubtreeId) {
+    pub(super) fn start_reclaim(self: &Arc<Self>, subtree: SubtreeId) {
         let session = Arc::clone(self);
         tokio::spawn(async move { session.shutdown.run_until_stopped(session.reclaim(subtree)).await });
     }
@@ -184,7 +184,7 @@ impl Session {
         {
             let mut handles = self.handles.lock();
             for lost in answer.lost {
-                tracing::warn!(handle = lost, "an open file is gone: its inode was lost with the rank");
+                tracing::warn!(handle = lost, "an open file is gone: the rank has no such inode");
                 handles.mark_lost(lost);
             }
             for moved in answer.elsewhere {

@@ -34,6 +34,11 @@ impl Window {
         Self { state: Mutex::new(state), advanced: Notify::new() }
     }
 
+    /// Skips the numbers up to `last`, before the first request.
+    pub fn begin_after(&self, last: u64) {
+        self.lock().lowest = last + 1;
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         // Code that runs under this lock cannot panic.
         self.state.lock()

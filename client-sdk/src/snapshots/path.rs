@@ -55,6 +55,27 @@ impl SnapshotPath {
         }
     }
 
+    /// Returns the last step of the path, for a note (R138). The first word is 1 if the step needs its directory.
+    #[doc(hidden)]
+    pub fn to_note(&self) -> ([u64; 3], &[u8]) {
+        match &*self.0 {
+            Step::Start(start) => {
+                let ([ino, subtree], names) = start.to_note();
+                ([0, ino, subtree], names)
+            }
+            Step::Entry(_, name) => ([1, 0, 0], name),
+        }
+    }
+
+    /// Reads such a step. Returns `None` if it needs the missing directory.
+    #[doc(hidden)]
+    pub fn from_note(words: [u64; 3], names: Vec<u8>, dir: Option<&Self>) -> Option<Self> {
+        match words {
+            [0, base @ ..] => Some(Self::start(Checked::from_note(base, names.into()))),
+            _ => Some(dir?.entry(&names)),
+        }
+    }
+
     pub(crate) fn checked(&self) -> Checked {
         let mut names = Vec::new();
         let mut step = &*self.0;

@@ -245,12 +245,30 @@ impl MonClient {
         mounted_path: &[u8],
         wants_reduced_map: bool,
     ) -> Result<(ClientId, Arc<ClusterMap>), Error> {
+        self.register_with_nonce(None, description, mounted_path, wants_reduced_map).await
+    }
+
+    /// Returns the nonce of the first session of this client.
+    pub fn session_nonce(&self) -> Bytes {
+        self.0.registration.lock().as_ref().map(|request| request.nonce.clone()).unwrap_or_default()
+    }
+
+    /// Registers like [`register_mount`](Self::register_mount). With the nonce of a living session, returns that one (R139).
+    pub async fn register_with_nonce(
+        &self,
+        earlier: Option<Bytes>,
+        description: &str,
+        mounted_path: &[u8],
+        wants_reduced_map: bool,
+    ) -> Result<(ClientId, Arc<ClusterMap>), Error> {
+        let fresh = new_session();
         let request = RegisterClientRequest {
+            nonce: earlier.unwrap_or(fresh.nonce),
             description: description.to_owned(),
             mounted_path: mounted_path.to_vec().into(),
             without_handles: true,
             wants_reduced_map,
-            ..new_session()
+            ..fresh
         };
         let (client, mut map) = self.register_session(request).await?;
         if wants_reduced_map {

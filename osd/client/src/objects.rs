@@ -104,7 +104,10 @@ impl ObjectClient {
 
     /// Waits until no dropped or failed mutation can change an object of the file any more, or the session is over.
     pub async fn wait_for_cancellations(&self, ino: Ino) {
-        self.shared.sequences.wait_for_cancellations(ino, &self.shared.shutdown, || self.cancel_abandoned()).await;
+        self.shared
+            .sequences
+            .wait_for_cancellations(Some(ino), &self.shared.shutdown, || self.cancel_abandoned())
+            .await;
     }
 
     /// Writes `data` at `offset` of an object, and returns the object's size. The data is durable on all members then.
@@ -254,7 +257,7 @@ impl ObjectClient {
         call: impl Fn(ObjectLink, Mutation) -> F,
     ) -> Result<T, Error> {
         let shutdown = &self.shared.shutdown;
-        let number = self.shared.sequences.begin(object, shutdown, || self.cancel_abandoned()).await?;
+        let number = self.shared.sequences.begin(object, generation, shutdown, || self.cancel_abandoned()).await?;
         let mut pending = PendingMutation::new(self, NumberedMutation { number, object, generation });
         let result = self
             .until_definite(object, |link, map_epoch| {
@@ -287,6 +290,22 @@ impl ObjectClient {
             map_epoch,
             token: self.token,
         }
+    }
+
+    /// Notes the open mutations for a later process, and gives them the numbers after `last` (R139).
+    pub fn keep_notes(&self, notes: pando_notes::Notes, last: u64) {
+        self.shared.sequences.keep_notes(notes, last);
+    }
+
+    /// Waits until no mutation of an earlier process of the session can take effect any more.
+    pub async fn cancel_inherited(&self) {
+        self.shared.sequences.abandon_inherited();
+        self.wait_for_all_cancellations().await;
+    }
+
+    /// Waits until no mutation that was given up can take effect any more.
+    pub async fn wait_for_all_cancellations(&self) {
+        self.shared.sequences.wait_for_cancellations(None, &self.shared.shutdown, || self.cancel_abandoned()).await;
     }
 
     pub(crate) fn sequences(&self) -> &Sequences {

@@ -20,6 +20,7 @@ use std::sync::Weak;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use pando_mon_client::MapWatch;
+use pando_notes::{Kind, Note, Notes};
 use pando_proto::osd::ObjectId;
 use pando_proto::{Error, Ino};
 use pando_rpc::Shutdown;
@@ -44,7 +45,8 @@ struct State {
     /// The last number that was given to a mutation.
     last: u64,
     /// The numbers whose outcome is not known yet, with their objects.
-    open: BTreeMap<u64, ObjectId>,
+    open: BTreeMap<u64, (ObjectId, Note)>,
+    notes: Notes,
     /// The count of abandoned open numbers of each object. No result depends on the order of this map.
     abandoned: FxHashMap<ObjectId, u32>,
     /// Abandoned mutations that no task cancels yet.
@@ -65,17 +67,41 @@ impl Sequences {
         self.state.lock()
     }
 
+    /// Gives out the numbers after `last`, each with a note.
+    pub fn keep_notes(&self, notes: Notes, last: u64) {
+        let mut state = self.lock();
+        state.notes = notes;
+        state.last = last;
+    }
+
+    /// Abandons the mutations that an earlier process of the session has left open.
+    pub fn abandon_inherited(&self) {
+        let notes = self.lock().notes.clone();
+        for found in notes.inherited(Kind::Mutation) {
+            let [number, pool, ino, index, generation] = found.words();
+            let object = ObjectId { pool: pool as u32, ino, index, vintage: None };
+            self.lock().open.insert(number, (object, found.keep()));
+            self.abandon(NumberedMutation { number, object, generation });
+        }
+    }
+
     /// Returns a new number, when no abandoned mutation can change `object` any more. `cancel` starts the missing
     /// cancellations.
     ///
     /// Errors: the session is over, so the cancellation will not finish.
-    pub async fn begin(&self, object: ObjectId, shutdown: &Shutdown, cancel: impl Fn()) -> Result<u64, Stopped> {
-        self.wait_for(shutdown, cancel, || self.try_begin(object)).await
+    pub async fn begin(
+        &self,
+        object: ObjectId,
+        generation: u64,
+        shutdown: &Shutdown,
+        cancel: impl Fn(),
+    ) -> Result<u64, Stopped> {
+        self.wait_for(shutdown, cancel, || self.try_begin(object, generation)).await
     }
 
-    /// Waits until no abandoned mutation can change an object of the file, or the session is over.
-    pub async fn wait_for_cancellations(&self, ino: Ino, shutdown: &Shutdown, cancel: impl Fn()) {
-        let has_abandoned = || self.lock().abandoned.keys().any(|object| object.ino == ino.0);
+    /// Waits until no abandoned mutation can change an object of the file, or of any, or the session is over.
+    pub async fn wait_for_cancellations(&self, ino: Option<Ino>, shutdown: &Shutdown, cancel: impl Fn()) {
+        let has_abandoned = || self.lock().abandoned.keys().any(|object| ino.is_none_or(|ino| object.ino == ino.0));
         // OSDs refuse the late copies of a session that is over.
         let _ = self.wait_for(shutdown, cancel, || (!has_abandoned()).then_some(())).await;
     }
@@ -103,14 +129,15 @@ impl Sequences {
         }
     }
 
-    fn try_begin(&self, object: ObjectId) -> Option<u64> {
+    fn try_begin(&self, object: ObjectId, generation: u64) -> Option<u64> {
         let mut state = self.lock();
         if state.abandoned.contains_key(&object) {
             return None;
         }
         state.last += 1;
         let number = state.last;
-        state.open.insert(number, object);
+        let note = state.notes.add(Kind::Mutation, &[number, object.pool.into(), object.ino, object.index, generation]);
+        state.open.insert(number, (object, note));
         Some(number)
     }
 
@@ -119,7 +146,7 @@ impl Sequences {
         // Hundreds of small writes are open at a time, and neighbours mostly have one object.
         let mut last = None;
         let mut matches = |object: ObjectId| last.replace(object) != Some(object) && matches_object(object);
-        self.lock().open.iter().find(|(_, object)| matches(**object)).map(|(number, _)| *number)
+        self.lock().open.iter().find(|(_, (object, _))| matches(*object)).map(|(number, _)| *number)
     }
 
     fn done(&self, number: u64) {

@@ -345,21 +345,18 @@ pub(crate) async fn connect(env: &Env, deadline: Duration) -> Result<Client, Str
 }
 
 async fn connect_as(description: &str, env: &Env, deadline: Duration) -> Result<Client, String> {
-    connect_with(description, env, deadline, None).await
+    connect_with(description, env, deadline, |builder| builder).await
 }
 
 pub(crate) async fn connect_with(
     description: &str,
     env: &Env,
     deadline: Duration,
-    disk: Option<Arc<crate::cache_disk::CacheDisk>>,
+    adjust: impl Fn(pando_client::ClientBuilder) -> pando_client::ClientBuilder,
 ) -> Result<Client, String> {
     let mut last = String::new();
     for _ in 0..20 {
-        let mut builder = Client::builder(mons()).net(Arc::clone(&env.net)).clock(Arc::clone(&env.clock));
-        if let Some(disk) = &disk {
-            builder = builder.content_store(Arc::clone(disk) as _);
-        }
+        let builder = adjust(Client::builder(mons()).net(Arc::clone(&env.net)).clock(Arc::clone(&env.clock)));
         // Mounts have no deadline, and ask for a reduced map.
         match builder.reduced_map(deadline == NO_DEADLINE).deadline(deadline).description(description).connect().await {
             Ok(client) => return Ok(client),

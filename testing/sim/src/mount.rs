@@ -10,8 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_client::{
-    AttributeChanges, Cache, CacheOptions, CachedFile, Caller, Errno, FileKind, Inode, Metadata, RenameMode, Result,
+    AttributeChanges, Cache, CacheOptions, CachedFile, Caller, ClientBuilder, Errno, FileKind, Inheritance,
+    InheritedFile, Inode, Metadata, RenameMode, Result,
 };
+use pando_notes::Notes;
 use pando_proto::Ino;
 
 use self::kernel::Kernel;
@@ -105,10 +107,42 @@ impl Mount {
         options: CacheOptions,
         disk: Option<Arc<CacheDisk>>,
     ) -> Result<Self, String> {
+        let add_disk = |builder: ClientBuilder, disk: &Arc<CacheDisk>| builder.content_store(Arc::clone(disk) as _);
+        Self::start_with(machine, options, |builder| disk.iter().fold(builder, add_disk)).await
+    }
+
+    /// Starts a session that keeps notes, or continues the one that they name (R139).
+    pub async fn with_notes(machine: Machine, options: CacheOptions, notes: &Notes) -> Result<Self, String> {
+        Self::start_with(machine, options, |builder| builder.notes(notes.clone())).await
+    }
+
+    /// Takes over the open files of a mount whose process has died.
+    pub async fn take_over(&self, dead: Self) -> Inheritance {
+        let open: Vec<(usize, u64)> = dead.files.borrow().iter().map(|(fd, (ino, _))| (*fd, *ino)).collect();
+        // A dead process closes nothing.
+        std::mem::forget(dead);
+        let describe = |(_, ino): &(usize, u64)| {
+            let mut file = InheritedFile::default();
+            file.ino = *ino;
+            file.is_writable = true;
+            file
+        };
+        let mut inheritance = self.machine.run(self.cache.inherit(&Vec::from_iter(open.iter().map(describe)))).await;
+        let files = open.into_iter().zip(inheritance.files.drain(..));
+        self.files.borrow_mut().extend(files.map(|((fd, ino), file)| (fd, (ino, Rc::new(file)))));
+        self.machine.run(self.cache.end_predecessor()).await;
+        inheritance
+    }
+
+    async fn start_with(
+        machine: Machine,
+        options: CacheOptions,
+        adjust: impl Fn(ClientBuilder) -> ClientBuilder,
+    ) -> Result<Self, String> {
         let kernel = Arc::new(Kernel::default());
         let starting = machine.run(async {
             tokio::spawn(Arc::clone(&kernel).clear_after_freezes());
-            let client = connect_with("sim", &machine.env, NO_DEADLINE, disk).await?;
+            let client = connect_with("sim", &machine.env, NO_DEADLINE, adjust).await?;
             Cache::start(client, options, Some(kernel.clone())).await.map_err(|error| error.to_string())
         });
         Ok(Self { cache: starting.await?, machine, kernel, files: RefCell::default() })

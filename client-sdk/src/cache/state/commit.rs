@@ -14,6 +14,7 @@ use crate::cache::effects::Effect;
 use crate::cache::log::Log;
 use crate::cache::losses::LossReason;
 use crate::cache::types::Need;
+use crate::cache::unstored::Waiting;
 
 /// The place of a new entry in the log.
 #[derive(Clone, Copy)]
@@ -38,9 +39,11 @@ impl CacheState {
         place: Place,
     ) -> Outcome {
         let batch = BatchId(self.last_batch.0 + 1);
+        self.unstored.add_entry(batch, &entry, &outcome);
         let outcome = self.copy.commit(&entry, outcome, batch);
         // R38: the rank refuses the rest of a log after an entry that fails, so such an entry stays out of the log.
         if !matches!(outcome, Outcome::Done(Done { result: Ok(_), .. })) {
+            self.unstored.remove(Waiting::InLog(batch));
             return outcome;
         }
         // R61: a recall has to know the last entry that needs each lease.
@@ -146,6 +149,7 @@ impl CacheState {
         // The copy may evict these records now, because the rank can send them again.
         for batch in acknowledged.batches {
             self.copy.durable(batch);
+            self.unstored.remove(Waiting::InLog(batch));
         }
         for (ino, placement) in acknowledged.placements {
             if let Some(placement) = placement {
@@ -165,6 +169,7 @@ impl CacheState {
             self.effects.push(Effect::AbortWriter(ino));
         }
         self.copy.unpin(ino);
+        self.unstored.remove(Waiting::InBuffers(ino));
         // R41: no report follows, so the entries behind the barriers of the file must not wait for one.
         self.change_log(subtree, |log| log.cancel_barriers(ino));
         true
@@ -180,6 +185,7 @@ impl CacheState {
 
     /// Removes the change of a lost entry from the copy, and records the loss for its inodes (R42).
     fn lose_change(&mut self, batch: BatchId, reason: &LossReason) {
+        self.unstored.remove(Waiting::InLog(batch));
         for (ino, name) in self.copy.discard(batch) {
             // An earlier entry has removed the inode from the copy, if the name is unknown.
             if !name.is_empty() || !self.losses.is_unreported(ino) {
@@ -223,7 +229,7 @@ impl CacheState {
         let ino = Ino(request.target.as_ref().map_or(0, |target| target.base));
         // The repeated unlock may also end a lock that the owner takes meanwhile.
         if let Some(open) = self.open.get_mut(&ino) {
-            open.has_lost_locks = true;
+            open.lost_locks = Some(self.unstored.notes.add(pando_notes::Kind::LostLocks, &[ino.0]));
         }
         if request.lock.is_some_and(|lock| lock.kind() == LockKind::Unspecified) {
             self.effects.push(Effect::RepeatUnlock(ino, request));
@@ -242,7 +248,12 @@ impl CacheState {
 
     /// Returns the number of losses of an open file with the last error, and counts them as reported.
     pub fn report_losses_of_open_file(&mut self, ino: Ino) -> Option<(u64, Errno)> {
-        self.losses.report_open(ino)
+        let reported = self.losses.report_open(ino)?;
+        // A further open has to report the loss also after a hand-over.
+        if self.open.get(&ino).is_some_and(|open| open.count == 1) {
+            self.losses.end_note(ino);
+        }
+        Some(reported)
     }
 
     /// Returns the error of the last loss since the previous call.
@@ -251,7 +262,7 @@ impl CacheState {
     }
 
     /// Takes over the unreported losses of a cache whose session has ended.
-    pub fn inherit_losses(&mut self, ended: &Self) {
-        self.losses.inherit(&ended.losses, |ino| self.open.contains_key(&ino));
+    pub fn inherit_losses(&mut self, ended: &mut Self) {
+        self.losses.inherit(&mut ended.losses, |ino| self.open.contains_key(&ino));
     }
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use pando_cluster_map::Feature;
 use pando_mds_core::api::BatchId;
 use pando_mds_core::object_history::sparse_objects;
+use pando_notes::{Kind, Note};
 use pando_proto::mds::{Acquire, ContentId, FileKind, InodeRecord, Placement};
 use pando_proto::osd::ObjectToken;
 use pando_proto::{Errno, Ino};
@@ -32,13 +33,13 @@ pub(super) struct OpenInode {
     /// A handle tells the rank that the file runs (R89).
     pub is_registered_program: bool,
     /// A lock on the file was lost with a log.
-    pub has_lost_locks: bool,
+    pub lost_locks: Option<Note>,
     /// The file was removed with data that waited for space. Its content is wrong, so reads and writes fail (R61).
-    pub is_discarded: bool,
+    pub discarded: Option<Note>,
     /// The change by which this cache has created the file, while the file has only its first name.
     pub created_by: Option<BatchId>,
     /// The file has lost its name before another session could see it (R94).
-    pub is_scratch: bool,
+    pub scratch: Option<Note>,
 }
 
 /// The sources of one read.
@@ -101,7 +102,7 @@ impl CacheState {
     /// meanwhile, or is used through a handle.
     pub fn begin_scratch(&mut self, ino: Ino) {
         if let Some(open) = self.open.get_mut(&ino).filter(|open| open.created_by.is_some()) {
-            open.is_scratch = true;
+            open.scratch = Some(self.unstored.notes.add(Kind::Scratch, &[ino.0]));
             self.effects.push(Effect::BeginScratch(ino));
         }
     }
@@ -109,14 +110,14 @@ impl CacheState {
     /// Notes that a scratch file has got a name.
     pub fn end_scratch(&mut self, ino: Ino) {
         if let Some(open) = self.open.get_mut(&ino) {
-            open.is_scratch = false;
+            open.scratch = None;
             self.effects.push(Effect::EndScratch(ino));
         }
     }
 
     /// Returns true if no other session can have an open file, because it has lost its name before (R94).
     pub fn is_scratch(&self, ino: Ino) -> bool {
-        self.open.get(&ino).is_some_and(|open| open.is_scratch)
+        self.open.get(&ino).is_some_and(|open| open.scratch.is_some())
     }
 
     /// Counts the end of an open.
@@ -127,7 +128,7 @@ impl CacheState {
             if open.has_handle {
                 self.effects.push(Effect::CloseHandle(ino));
             }
-            if open.is_scratch {
+            if open.scratch.is_some() {
                 self.effects.push(Effect::EndScratch(ino));
             }
             self.losses.close(ino);
@@ -183,7 +184,7 @@ impl CacheState {
 
     /// Returns true if a lock on an open file may have been lost with a log (R49).
     pub fn has_lost_locks(&self, ino: Ino) -> bool {
-        self.open.get(&ino).is_some_and(|open| open.has_lost_locks)
+        self.open.get(&ino).is_some_and(|open| open.lost_locks.is_some())
     }
 
     /// Forgets a signed token that an OSD has refused, so that the next read asks for a new one (R76).
@@ -193,7 +194,7 @@ impl CacheState {
 
     /// Fails for a file whose data were discarded with its name (R61).
     pub fn check_not_discarded(&self, ino: Ino) -> Result<(), Need> {
-        if self.open.get(&ino).is_some_and(|open| open.is_discarded) { Err(Need::Space) } else { Ok(()) }
+        if self.open.get(&ino).is_some_and(|open| open.discarded.is_some()) { Err(Need::Space) } else { Ok(()) }
     }
 
     /// Returns the sources of a read. The shell reads the objects, and lays the written data over the stored ones.

@@ -278,7 +278,8 @@ impl CacheState {
                 // The file stays open without its data, so its later reads and writes have to fail.
                 None if self.open.contains_key(&ino) && self.buffers.contains(ino) => {
                     self.lose_data(ino, &LossReason::RemovedWhileFull);
-                    self.open.entry(ino).or_default().is_discarded = true;
+                    let note = self.unstored.notes.add(pando_notes::Kind::ScratchWrites, &[ino.0]);
+                    self.open.entry(ino).or_default().discarded = Some(note);
                 }
                 // The file has a further name, and keeps its data.
                 Some(_) if matches!(op, Op::Unlink(_)) => {}

@@ -21,6 +21,7 @@ use crate::cache::effects::Effect;
 use crate::cache::extents::overlay;
 use crate::cache::losses::{LossReason, SealError};
 use crate::cache::types::Need;
+use crate::cache::unstored::Waiting;
 use crate::{Error, Result};
 
 /// A buffer is sealed when it has so many bytes.
@@ -81,6 +82,7 @@ impl CacheState {
         }
         if !self.buffers.contains(ino) {
             self.copy.pin(ino);
+            self.unstored.add_buffers(ino, &inode.name);
         }
         let write = Write {
             subtree,
@@ -196,6 +198,7 @@ impl CacheState {
     fn forget_if_clean(&mut self, ino: Ino) {
         if self.buffers.remove_if_clean(ino) {
             self.copy.unpin(ino);
+            self.unstored.remove(Waiting::InBuffers(ino));
         }
     }
 

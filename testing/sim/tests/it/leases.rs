@@ -15,6 +15,7 @@ mod hostile;
 mod kept;
 mod locks;
 mod shared;
+mod succession;
 mod turns;
 mod unsynced;
 

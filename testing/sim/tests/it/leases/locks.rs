@@ -5,7 +5,7 @@ use pando_client::{FileLock, LockKind};
 use super::*;
 
 /// Asks for a write lock. Returns the session whose lock prevents that.
-async fn try_lock(mount: &Mount, path: &str, is_flock: bool) -> Option<u64> {
+pub(super) async fn try_lock(mount: &Mount, path: &str, is_flock: bool) -> Option<u64> {
     let lock = FileLock { owner: 1, kind: LockKind::Write.into(), end: u64::MAX, is_flock, ..FileLock::default() };
     mount.with_inode(path, async |file| file.lock(lock, false).await).await.unwrap().map(|held| held.client_id)
 }

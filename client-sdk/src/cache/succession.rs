@@ -1,0 +1,113 @@
+//! A cache takes over from that of an earlier process (R139). Only mounts use these calls, which may change in any release.
+//!
+//! 1. [`Cache::inherit`] gives each open file a handle, while the earlier leases and handles still keep it.
+//! 2. The caller waits until the outer cache has dropped what these leases cover.
+//! 3. [`Cache::end_predecessor`] ends the earlier leases, writes and handles.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::{join_all, try_join_all};
+use pando_notes::Kind;
+use pando_proto::mds::Caller;
+use pando_proto::{Ino, SubtreeId};
+
+use super::file::CachedFile;
+use super::handle::Cache;
+use super::sync::SYNC_PATIENCE;
+use crate::Result;
+
+/// A file that an earlier process has had open.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct InheritedFile {
+    pub ino: u64,
+    pub caller: Caller,
+    pub is_writable: bool,
+    pub is_running: bool,
+}
+
+/// The state that an earlier process has left.
+#[doc(hidden)]
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Inheritance {
+    /// The open files, in the order of the call.
+    pub files: Vec<CachedFile>,
+    /// Changes had succeeded, and may not be durable.
+    pub has_lost_changes: bool,
+    /// These scratch files have lost writes.
+    pub lost_contents: BTreeSet<u64>,
+    /// These files had lost their locks before.
+    pub lost_locks: BTreeSet<u64>,
+    /// The rank may lack the last change of these locks: the inode, the owner, and 1 for flock(2).
+    pub doubtful_locks: BTreeSet<[u64; 3]>,
+}
+
+#[doc(hidden)]
+impl Cache {
+    /// Opens the files of an earlier process, and takes over its losses. No other call may come before.
+    pub async fn inherit(&self, wanted: &[InheritedFile]) -> Inheritance {
+        let session = self.client().session();
+        let notes = &session.notes;
+        let inodes_of = |kind| notes.inherited(kind).iter().map(|found| found.words::<1>()[0]).collect::<BTreeSet<_>>();
+        for found in notes.inherited(Kind::Handle) {
+            let [_, ino, subtree] = found.words();
+            self.lock().note_subtree(Ino(ino), SubtreeId(subtree));
+        }
+        let mut files = Vec::new();
+        let mut by_subtree = BTreeMap::<SubtreeId, BTreeSet<Ino>>::new();
+        for file in wanted {
+            let ino = Ino(file.ino);
+            let mut state = self.lock();
+            files.push(self.inode(file.ino, file.caller.clone()).opened(&mut state, ino, file.is_writable, None));
+            by_subtree.entry(state.subtree_of(&[ino])).or_default().insert(ino);
+        }
+        let has_lost_changes = self.lock().inherit_noted_losses();
+        let register = |(subtree, inodes)| self.clone().register_open_files(subtree, Vec::from_iter(inodes));
+        join_all(by_subtree.into_iter().map(register)).await;
+        for (file, _) in files.iter_mut().zip(wanted).filter(|(_, wanted)| wanted.is_running) {
+            file.mark_running().await;
+        }
+        session.end_inheritance().await;
+        let scratch_files = inodes_of(Kind::Scratch);
+        for file in wanted.iter().filter(|file| scratch_files.contains(&file.ino)) {
+            let mut state = self.lock();
+            state.note_created(Ino(file.ino));
+            state.begin_scratch(Ino(file.ino));
+        }
+        Inheritance {
+            files,
+            has_lost_changes,
+            lost_contents: inodes_of(Kind::ScratchWrites),
+            lost_locks: inodes_of(Kind::LostLocks),
+            doubtful_locks: notes.inherited(Kind::LockChange).iter().map(|found| found.words()).collect(),
+        }
+    }
+
+    /// Ends the leases, the open writes and the handles of the earlier processes of this session.
+    pub async fn end_predecessor(&self) {
+        let session = self.client().session();
+        if session.is_continued {
+            self.lock().end_inherited_leases();
+            // R110: no write may arrive after the close of its handle, nor after the next unlock.
+            session.objects.cancel_inherited().await;
+            session.close_inherited_handles();
+        }
+    }
+
+    /// Stores all changes so far, also those of scratch files. Reports no loss.
+    ///
+    /// Errors: ENOSPC, EDQUOT.
+    pub async fn store_everything(&self) -> Result<()> {
+        let scratch_files = Vec::from_iter(self.lock().io().scratch_files.values().cloned());
+        try_join_all(scratch_files.iter().map(|file| file.sync())).await?;
+        self.client().session().objects.wait_for_all_cancellations().await;
+        Ok(self.store_all(SYNC_PATIENCE).await?)
+    }
+
+    /// Returns true if no change of a file with a name, and no lock, waits for the cluster.
+    pub fn is_stored(&self) -> bool {
+        self.lock().is_stored()
+    }
+}

@@ -1,0 +1,126 @@
+//! A process continues the session of an earlier one, from its notes (R139).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use pando_cluster_map::ClusterMap;
+use pando_notes::{Kind, Notes};
+use pando_proto::mds::{CloseRequest, OpenFlag, ReclaimedHandle};
+use pando_proto::{ClientId, Error, Reason, SubtreeId};
+
+use super::Session;
+use super::handles::Readiness;
+use super::read_handle::CLOSE_TIMEOUT;
+
+const CLUSTER_ID_BYTES: usize = 16;
+/// The closes leave most of the open requests to other calls.
+const MAX_PARALLEL_CLOSES: usize = 128;
+/// Longest pause after a rank has named a subtree that the map lacks.
+const MAP_WAIT: Duration = Duration::from_millis(200);
+
+/// The last session of the earlier processes.
+pub(crate) struct EarlierSession {
+    client: ClientId,
+    cluster_id: Bytes,
+    pub nonce: Bytes,
+}
+
+impl EarlierSession {
+    pub fn find(notes: &Notes) -> Option<Self> {
+        let found = notes.inherited(Kind::Session).into_iter().max_by_key(|found| found.words::<1>())?;
+        let [client] = found.words();
+        let mut nonce = Bytes::from(found.bytes());
+        Some(Self { client: ClientId(client), cluster_id: nonce.split_to(CLUSTER_ID_BYTES), nonce })
+    }
+
+    /// Returns false if the session has ended, so that the mons have registered a new one.
+    ///
+    /// Errors: the inodes that the kernel has would mean other files now (R47).
+    pub fn is_continued_by(&self, client: ClientId, map: &ClusterMap) -> Result<bool, Error> {
+        if self.cluster_id != map.cluster_id[..] {
+            return Err(Error::new(Reason::WrongCluster, "the mons belong to another cluster now: mount again"));
+        }
+        Ok(client == self.client)
+    }
+}
+
+impl Session {
+    /// Begins to keep notes, before the first request.
+    pub fn keep_notes(&mut self, notes: Notes, is_continued: bool) {
+        let nonce = self.mon.as_ref().map(|mon| mon.session_nonce()).unwrap_or_default();
+        let cluster_id: [u8; CLUSTER_ID_BYTES] = self.map.current().cluster_id;
+        self.own_note = notes.add_with(Kind::Session, &[self.client.0], &[&cluster_id[..], &nonce].concat());
+        // Ranks and OSDs refuse all lower numbers once they have seen one of these (R9, R22).
+        self.numbers_after = notes.begin_numbers();
+        self.window.begin_after(self.numbers_after);
+        *self.next_handle.get_mut() = self.numbers_after + 1;
+        self.objects.keep_notes(notes.clone(), self.numbers_after);
+        let handles = self.handles.get_mut();
+        handles.notes = notes.clone();
+        handles.awaits_inheritance = is_continued;
+        // A further handle for each file could exceed the limit of the rank.
+        for [handle, ino, _, flags] in notes.inherited(Kind::Handle).iter().map(|found| found.words()) {
+            if flags == OpenFlag::Read as u64 {
+                handles.adoptable.insert(ino, handle);
+            }
+        }
+        self.is_continued = is_continued;
+        self.notes = notes;
+    }
+
+    /// Lets reclaims end, because all open files have handles now. Waits until the owners know these.
+    pub async fn end_inheritance(self: &Arc<Self>) {
+        {
+            let mut handles = self.handles.lock();
+            handles.awaits_inheritance = false;
+            handles.adoptable.clear();
+            handles.changed.notify_waiters();
+        }
+        // Each answer may name another subtree for some handles.
+        while !self.shutdown.is_stopping()
+            && let Some(subtree) = self.subtree_with_unknown_handles()
+        {
+            if self.wait_until_reclaimed(subtree).await.is_err() {
+                self.wait_for_newer_map(MAP_WAIT).await;
+            }
+        }
+    }
+
+    fn subtree_with_unknown_handles(self: &Arc<Self>) -> Option<SubtreeId> {
+        let map = self.map.current();
+        let mut handles = self.handles.lock();
+        handles.follow_merges(&map);
+        for subtree in handles.subtrees_with_handles() {
+            match handles.readiness(&map, subtree) {
+                Readiness::Ready(_) => continue,
+                Readiness::Wait { start: true, .. } => self.start_reclaim(subtree),
+                Readiness::Wait { .. } | Readiness::Unknown => {}
+            }
+            return Some(subtree);
+        }
+        None
+    }
+
+    /// Closes the handles of the earlier processes, in the background.
+    pub fn close_inherited_handles(self: &Arc<Self>) {
+        let mut found: Vec<[u64; 3]> = self.notes.inherited(Kind::Handle).iter().map(|found| found.words()).collect();
+        // Of two notes about a handle, the one with the inode is the later one.
+        found.sort_unstable();
+        let mut closes = BTreeMap::new();
+        let mut handles = self.handles.lock();
+        found.retain(|[handle, ..]| !handles.contains(*handle));
+        for [handle, ino, subtree] in found {
+            handles.insert(ReclaimedHandle { handle, ino, flags: 0 }, SubtreeId(subtree));
+            handles.start_closing(handle);
+            closes.insert(handle, CloseRequest { handle, report: None, ino });
+        }
+        let session = Arc::clone(self);
+        tokio::spawn(async move {
+            let close = |request| session.close_handle(request, CLOSE_TIMEOUT);
+            futures_util::stream::iter(closes.into_values()).for_each_concurrent(MAX_PARALLEL_CLOSES, close).await;
+        });
+    }
+}
