@@ -38,7 +38,7 @@ pub use files::{
 };
 pub use find::{Comparison, FileType, FindArgs, with_long_flags};
 pub use fsck::FsckArgs;
-pub use mount::{MountArgs, UmountArgs, WarmArgs, as_mount_options};
+pub use mount::{MountArgs, UmountArgs, UpdateMountArgs, WarmArgs, as_mount_options};
 pub use pool::{PoolCommand, PoolName};
 pub use quota::{Limits as QuotaLimits, QuotaCommand};
 pub use scrub::ScrubCommand;
@@ -110,6 +110,8 @@ pub enum Command {
     Mount(MountArgs),
     /// End a mount.
     Umount(UmountArgs),
+    /// Let this program serve running mounts. Their users go on, with their open files and locks.
+    UpdateMount(UpdateMountArgs),
     /// Run a part of the driver for Kubernetes. The Helm chart starts all three.
     #[command(subcommand)]
     Csi(CsiCommand),

@@ -125,6 +125,7 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         }
         Command::Mount(args) => verbs::mount::run(session, args).await,
         Command::Umount(args) => verbs::umount::run(&args),
+        Command::UpdateMount(args) => verbs::mount::update::run(session, args).await,
         Command::Csi(command) => verbs::csi::run(session, command).await,
         Command::Warm(args) => verbs::warm::run(args, session.json).await,
         Command::Bench(args) => verbs::bench::run(session, args).await,

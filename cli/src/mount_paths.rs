@@ -14,8 +14,8 @@ use crate::failure::Failure;
 use crate::output::text_of;
 
 /// Commands all of whose paths are local.
-const LOCAL_COMMANDS: [&str; 10] =
-    ["up", "daemon", "mount", "umount", "csi", "warm", "bench", "secure", "man", "config"];
+const LOCAL_COMMANDS: [&str; 11] =
+    ["up", "daemon", "mount", "umount", "update-mount", "csi", "warm", "bench", "secure", "man", "config"];
 /// The last words of the commands that change nothing in the cluster.
 const READING_COMMANDS: [&str; 9] = ["ls", "list", "cat", "get", "stat", "du", "find", "diff", "explain"];
 

@@ -25,6 +25,7 @@ pub struct Session {
     /// The file with the credential for a secured cluster.
     pub credential: Option<PathBuf>,
     pub json: bool,
+    pub is_verbose: bool,
     timeout: Option<Duration>,
     uid: u32,
     gid: u32,
@@ -42,6 +43,7 @@ impl Session {
             mons,
             credential,
             json: args.json,
+            is_verbose: args.verbose,
             timeout: args.timeout,
             uid: args.uid.unwrap_or(0),
             gid: args.gid.unwrap_or(0),
@@ -51,7 +53,7 @@ impl Session {
 
     /// Returns the session of root with these mons.
     pub fn of_root(mons: Vec<String>, credential: Option<PathBuf>) -> Self {
-        Self { mons, credential, json: false, timeout: None, uid: 0, gid: 0, names_user: false }
+        Self { mons, credential, json: false, is_verbose: false, timeout: None, uid: 0, gid: 0, names_user: false }
     }
 
     /// Returns the user and the group of `--uid` and `--gid`.

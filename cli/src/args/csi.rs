@@ -13,7 +13,7 @@ pub enum CsiCommand {
         #[arg(long, value_name = "PATH", default_value = "/volumes")]
         root: PathBuf,
     },
-    /// Give volumes to the pods of one node. No mount depends on this process.
+    /// Give volumes to the pods of one node. Keeps their mounts alive between two mounters.
     Node {
         /// The Unix socket for kubelet.
         #[arg(long, value_name = "FILE", value_parser = parse_socket)]
@@ -28,7 +28,7 @@ pub enum CsiCommand {
         #[arg(long, value_name = "FILE", value_parser = parse_socket)]
         register: Option<PathBuf>,
     },
-    /// Run the mounts of one node. They end with this process.
+    /// Run the mounts of one node. The next mounter on the same socket continues them.
     Mounter {
         /// The Unix socket for `pando csi node`.
         #[arg(long, value_name = "FILE", value_parser = parse_socket)]

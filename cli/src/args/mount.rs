@@ -35,6 +35,31 @@ pub struct MountArgs {
     /// Memory for cached names, attributes, small files and unsent changes.
     #[arg(long, value_name = "SIZE", default_value = DEFAULT_CACHE, value_parser = parse_cache_bytes)]
     pub cache_bytes: u64,
+    /// Serve the mount for the keeper on the standard input.
+    #[arg(long, hide = true)]
+    pub worker: bool,
+    /// Keep the mount for the mounter on the standard input.
+    #[arg(long, hide = true)]
+    pub supervised: bool,
+}
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct UpdateMountArgs {
+    /// The local directories of the mounts.
+    #[arg(required_unless_present = "all", value_name = "DIR")]
+    pub dirs: Vec<PathBuf>,
+    /// Update each mount that runs the program at the same path.
+    #[arg(long, conflicts_with = "dirs")]
+    pub all: bool,
+    /// Options of `pando mount` to add to the present ones, such as `cache_bytes=1G`.
+    #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
+    pub options: Vec<String>,
+    /// The new program [default: this one].
+    #[arg(long, value_name = "FILE")]
+    pub program: Option<PathBuf>,
+    /// After a crash that has lost changes, let the programs from before it write again.
+    #[arg(long)]
+    pub accept_loss: bool,
 }
 
 #[derive(clap::Args, Clone, Debug)]
@@ -212,6 +237,47 @@ impl MountArgs {
     /// Checks options for a later mount.
     pub fn check_options(options: Vec<String>) -> Result<(), String> {
         Self::parse_options(options).map(drop)
+    }
+
+    /// Makes the paths in options absolute, for a process with another working directory.
+    pub fn with_absolute_paths(options: &[String]) -> Result<Vec<String>, String> {
+        let convert = |option: &str| match option.split_once('=') {
+            Some((name @ ("credential" | "cache_dir" | "http_cert" | "log_file"), text)) if !text.is_empty() => {
+                let path = parse_cache_dir(text).map_err(|cause| format!("mount option `{option}`: {cause}"))?;
+                let path = path
+                    .to_str()
+                    .ok_or_else(|| format!("`{option}` leads to a path that is not UTF-8: use another"))?;
+                Ok(format!("{name}={path}"))
+            }
+            _ => Ok(option.to_owned()),
+        };
+        options.iter().map(|option| convert(option.trim())).collect()
+    }
+
+    /// Refuses the changes that a running mount cannot take.
+    pub fn check_update_of(&self, before: &Self) -> Result<(), String> {
+        let old = before.mount_options()?;
+        let new = self.mount_options()?;
+        let flags = |options: &MountOptions| [options.read_only, options.no_suid, options.no_dev, options.no_exec];
+        if flags(&old) != flags(&new) || self.is_remount() {
+            return Err(
+                "an update cannot change `ro`, `nosuid`, `nodev` and `noexec`: use `mount -o remount`".to_owned()
+            );
+        }
+        let fixed = [
+            ("allow_other", old.allow_other == new.allow_other),
+            ("idmap", old.allows_idmap == new.allows_idmap),
+            ("uid", old.uids == new.uids),
+            ("gid", old.gids == new.gids),
+            ("guard", old.keeps_guard == new.keeps_guard),
+            ("credential", old.credential == new.credential),
+            ("subdir", before.mons_and_path() == self.mons_and_path()),
+            ("log_file", before.log_file() == self.log_file()),
+        ];
+        match fixed.into_iter().find(|(_, is_same)| !is_same) {
+            Some((name, _)) => Err(format!("an update cannot change `{name}`: unmount, and mount again")),
+            None => Ok(()),
+        }
     }
 
     pub fn is_remount(&self) -> bool {

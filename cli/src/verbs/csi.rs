@@ -21,7 +21,16 @@ pub async fn run(session: &Session, command: CsiCommand) -> Result<(), Failure> 
         CsiCommand::Mounter { socket, credentials_dir, cache_dir, cache_dir_bytes } => {
             let mut options = Vec::from_iter(cache_dir.map(|dir| format!("cache_dir={dir}")));
             options.extend(cache_dir_bytes.map(|bytes| format!("cache_dir_bytes={bytes}")));
-            pando_csi::run_mounter(&socket, credentials_dir, options, session.call_limit(), stop).await.map_err(local)
+            pando_csi::run_mounter(
+                &socket,
+                credentials_dir,
+                options,
+                session.call_limit(),
+                MountArgs::check_options,
+                stop,
+            )
+            .await
+            .map_err(local)
         }
     }
 }

@@ -1,4 +1,14 @@
 //! `pando mount`: the files of a cluster in a local directory.
+//!
+//! The process of the command is the *keeper*. Its child, the *worker*, serves the mount, and can be replaced (R140).
+
+mod child;
+mod control;
+mod crashes;
+mod keeper;
+mod messages;
+pub mod update;
+mod worker;
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -23,41 +33,29 @@ const BACKGROUND: &str = "PANDO_MOUNT_IN_BACKGROUND";
 const UNMOUNT_NOTICE_DELAY: std::time::Duration = std::time::Duration::from_secs(3);
 
 pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
-    let mut options = args.mount_options().map_err(Failure::Usage)?;
-    options.credential = options.credential.or_else(|| session.credential.clone());
+    // With huge pages, the allocator holds much more memory than the budget of the mount.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    if args.worker {
+        return worker::run(session, args).await;
+    }
+    let options = args.mount_options().map_err(Failure::Usage)?;
     if args.is_remount() {
         return remount(&args.dir, &options);
     }
-    let (mons, source) = args.mons_and_path();
-    let mons = match mons {
-        Some(mons) => pando_grammar::address::parse_mons(&[mons]).map_err(Failure::Usage)?.join(","),
-        None => session.mons(),
-    };
-    if args.if_not_mounted {
-        if MountEntry::shows(&args.dir, &mons, &source, options.read_only) {
-            return Ok(());
-        }
-        // The helper of mount(8) sets this flag. libmount finds the options `_netdev` and `x-*` of a mount only under the
-        // source that was typed, and systemd orders the unmount by them.
-        options.shown_source = args.source.to_str().map(str::to_owned);
+    let (mons, source) = mons_and_path(session, &args).map_err(Failure::Usage)?;
+    if args.if_not_mounted && MountEntry::shows(&args.dir, &mons, &source, options.read_only) {
+        return Ok(());
     }
     if args.background && std::env::var_os(BACKGROUND).is_none() {
         return start_in_background(&args);
     }
-    let log_file = args.log_file().map(|path| open_for_log(&path.map_err(Failure::Usage)?)).transpose()?;
-    // With huge pages, the allocator holds much more memory than the budget of the mount.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    let log_file = open_log_file(&args)?;
     let mut interrupts = Interrupts::watch()?;
-    let mut mount = tokio::select! {
-        mount = start(&mons, &source, &args.dir, &options) => mount?,
-        interrupted = interrupts.next() => return Err(interrupted),
-    };
-    if let Some(file) = &log_file {
-        rustix::stdio::dup2_stderr(file).map_err(|error| Failure::local("the log file", &error.into()))?;
-    }
+    let Some(keeper) = keeper::Keeper::start(session, &args, &mut interrupts).await? else { return Ok(()) };
+    switch_log(&args, log_file)?;
     if args.background {
         interrupts.ignore_hangup();
-        detach_from_caller(log_file.is_some())?;
+        detach_from_caller()?;
     } else {
         let dir = output::shown(args.dir.as_os_str().as_encoded_bytes());
         // The mount goes on if nobody reads its output.
@@ -66,21 +64,25 @@ pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
             output::shown(source.as_os_str().as_encoded_bytes())
         );
     }
-    // A mount in the background has its log only from here on.
-    if let Some(problem) = mount.guard_problem() {
-        tracing::warn!(dir = ?args.dir, "{problem}");
-    }
     if let Err(error) = notify_service_manager() {
         tracing::warn!(%error, "cannot tell systemd that the file system is mounted");
     }
-    let ended = tokio::select! {
-        ended = mount.ended() => ended,
-        _ = interrupts.next() => unmount(mount, &mut interrupts).await,
-    };
-    if let (Err(error), true) = (&ended, args.background && log_file.is_none()) {
+    keeper.run(&mut interrupts).await
+}
+
+fn mons_and_path(session: &Session, args: &MountArgs) -> Result<(String, std::path::PathBuf), String> {
+    match args.mons_and_path() {
+        (Some(mons), source) => Ok((pando_grammar::address::parse_mons(&[mons])?.join(","), source)),
+        (None, source) => Ok((session.mons(), source)),
+    }
+}
+
+/// Returns the error with which a mount ends. Without a standard error, it also goes to syslog.
+fn final_failure(args: &MountArgs, error: &std::io::Error) -> Failure {
+    if logs_to_syslog(args) {
         tracing::error!(dir = %args.dir.display(), %error, "the mount has ended with an error");
     }
-    ended.map_err(|error| Failure::local(&args.dir, &error))
+    Failure::local(&args.dir, error)
 }
 
 fn remount(dir: &Path, options: &MountOptions) -> Result<(), Failure> {
@@ -103,20 +105,36 @@ fn open_for_log(path: &Path) -> Result<File, Failure> {
     File::options().create(true).append(true).open(path).map_err(|error| Failure::local(path, &error))
 }
 
-/// Lets the process that has started this one end, and gives up what belongs to it: the terminal, the working directory,
-/// and the pipes of the output.
-fn detach_from_caller(has_log_file: bool) -> Result<(), Failure> {
+fn open_log_file(args: &MountArgs) -> Result<Option<File>, Failure> {
+    args.log_file().map(|path| open_for_log(&path.map_err(Failure::Usage)?)).transpose()
+}
+
+fn logs_to_syslog(args: &MountArgs) -> bool {
+    args.background && args.log_file().is_none()
+}
+
+/// Sends the log to its place, after the errors of the start have gone to the caller.
+fn switch_log(args: &MountArgs, mut file: Option<File>) -> Result<(), Failure> {
+    if logs_to_syslog(args) {
+        switch_to_syslog().map_err(|error| Failure::local(SYSLOG_PATH, &error))?;
+        file = Some(open_for_log(Path::new("/dev/null"))?);
+    }
+    file.map_or(Ok(()), rustix::stdio::dup2_stderr).map_err(|error| Failure::local("the log file", &error.into()))
+}
+
+/// Gives up the terminal and the working directory of the caller.
+fn leave_terminal() -> Result<(), Failure> {
     // The call fails only for the leader of a process group, which this process is not.
     let _ = rustix::process::setsid();
-    std::env::set_current_dir("/").map_err(|error| Failure::local("/", &error))?;
+    std::env::set_current_dir("/").map_err(|error| Failure::local("/", &error))
+}
+
+/// Lets the process that has started this one end.
+fn detach_from_caller() -> Result<(), Failure> {
+    leave_terminal()?;
     let null = open_for_log(Path::new("/dev/null"))?;
-    let failed = |error: rustix::io::Errno| Failure::local("/dev/null", &error.into());
-    if !has_log_file {
-        switch_to_syslog().map_err(|error| Failure::local(SYSLOG_PATH, &error))?;
-        rustix::stdio::dup2_stderr(&null).map_err(failed)?;
-    }
     output::line("mounted")?;
-    rustix::stdio::dup2_stdout(&null).map_err(failed)
+    rustix::stdio::dup2_stdout(&null).map_err(|error| Failure::local("/dev/null", &error.into()))
 }
 
 /// Tells systemd that the service has started, if the process is one (sd_notify(3)).
@@ -131,12 +149,17 @@ fn notify_service_manager() -> std::io::Result<()> {
 
 /// Ends a mount. Another signal ends the wait for programs and for the cluster.
 pub async fn unmount(mount: Mount, interrupts: &mut Interrupts) -> std::io::Result<()> {
+    unmount_until(mount, interrupts.next()).await
+}
+
+async fn unmount_until(mount: Mount, interrupt: impl Future) -> std::io::Result<()> {
+    let mut interrupt = std::pin::pin!(interrupt);
     let giving_up = async {
-        if tokio::time::timeout(UNMOUNT_NOTICE_DELAY, interrupts.next()).await.is_err() {
+        if tokio::time::timeout(UNMOUNT_NOTICE_DELAY, &mut interrupt).await.is_err() {
             pando_rpc::complain!(
                 "pando: the unmount waits for open files or for the cluster: another signal ends the wait"
             );
-            interrupts.next().await;
+            interrupt.await;
         }
     };
     let mount_point = mount.mount_point();
@@ -151,11 +174,15 @@ pub async fn unmount(mount: Mount, interrupts: &mut Interrupts) -> std::io::Resu
 
 /// Mounts a directory of the cluster.
 pub async fn start(mons: &str, source: &Path, dir: &Path, options: &MountOptions) -> Result<Mount, Failure> {
-    Mount::start(mons, source, dir, options).await.map_err(|error| match error {
+    Mount::start(mons, source, dir, options).await.map_err(|error| start_failure(error, source))
+}
+
+fn start_failure(error: MountError, source: &Path) -> Failure {
+    match error {
         MountError::Cluster(error) => Failure::from(error).at(source),
         MountError::Metrics(cause) => Failure::Local(as_mount_options(&cause)),
         other => Failure::Local(other.to_string()),
-    })
+    }
 }
 
 /// Starts this program again, and waits until that process has mounted the file system, or has failed.

@@ -35,21 +35,25 @@ pub fn run(args: &UmountArgs) -> Result<(), Failure> {
              hold them, or add --lazy"
         )));
     }
+    let crash = if args.force { None } else { MountEntry::loss_by_crash(&args.dir) };
     detach(args)?;
     let problem = match synced {
         _ if waits_for_space => "its process keeps the newest files until the cluster has space (ENOSPC)",
         Err(Errno::NOSPC) => "some changes were not stored for lack of space (ENOSPC): check the newest files",
-        Err(Errno::IO) => "some changes were not stored: check the newest files",
-        _ => return Ok(()),
+        Err(Errno::IO) if crash.is_none() => "some changes were not stored: check the newest files",
+        _ => match &crash {
+            Some(explanation) => explanation,
+            None => return Ok(()),
+        },
     };
     Err(Failure::Local(format!("{dir} is unmounted, but {problem}")))
 }
 
 /// Refuses a directory that is not the mount point of a Pando file system.
-pub fn check_is_pando(dir: &Path) -> Result<(), Failure> {
+pub fn check_is_pando(dir: &Path) -> Result<MountEntry, Failure> {
     let shown = dir.display();
     match MountEntry::at(dir).map_err(|error| Failure::local(dir, &error))? {
-        Some(entry) if entry.is_pando() => Ok(()),
+        Some(entry) if entry.is_pando() => Ok(entry),
         Some(other) => Err(Failure::Local(format!(
             "{shown} is a file system of the type {}, not Pando: use mount(8) or umount(8)",
             other.kind

@@ -5,7 +5,7 @@
 //! | process | work | state |
 //! |---|---|---|
 //! | [`run_controller`] | creates, clones, grows and deletes volumes and snapshots | in the cluster |
-//! | [`run_node`] | answers kubelet, and binds mounts into pods | the mount table |
+//! | [`run_node`] | answers kubelet, and binds mounts into pods | the mount table, and a depot |
 //! | [`run_mounter`] | is the parent of all mounts of a node, so that they outlive the node driver | its children |
 //!
 //! | file | contents |
@@ -15,6 +15,7 @@
 //! | `controller/removal.rs` | the removal of deleted volumes in the background |
 //! | `node/mounts.rs` | the system calls on mounts |
 //! | `mounter/mod.rs`, `mounter/process.rs` | the start and the end of mounts, their credentials, and their processes |
+//! | `depot.rs`, `mounter/succession.rs` | the copies that keep mounts alive between two mounters; the next one takes over |
 //! | `request.rs` | checks of the fields of requests |
 //! | `calls.rs` | locks, the log, and the status of errors |
 //! | `socket.rs`, `authority.rs` | listening on Unix sockets; the repair of kubelet's requests |
@@ -25,6 +26,7 @@
 mod authority;
 mod calls;
 mod controller;
+mod depot;
 mod identity;
 mod mounter;
 mod node;

@@ -9,6 +9,11 @@ use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::service::Routes;
 
+/// Returns true if a process listens on a socket.
+pub fn is_served(path: &Path) -> bool {
+    std::os::unix::net::UnixStream::connect(path).is_ok()
+}
+
 /// A listening socket. A drop removes its file, which tells kubelet that a plugin is gone.
 pub struct Socket {
     path: PathBuf,
@@ -23,7 +28,7 @@ impl Socket {
             if !found.file_type().is_socket() {
                 return Err(explain(io::Error::other("this is no socket: name another path")));
             }
-            if std::os::unix::net::UnixStream::connect(path).is_ok() {
+            if is_served(path) {
                 return Err(explain(io::Error::other(
                     "another process serves this socket: end it, or name another path",
                 )));

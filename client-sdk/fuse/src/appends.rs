@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::FileHandle;
 use pando_client::{CachedFile, Caller};
+use pando_notes::{Inherited, Kind, Note, Notes};
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 
@@ -73,12 +74,14 @@ struct Unjoined {
 }
 
 /// The acknowledged pieces of an append.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Joining {
     pid: u32,
     /// The offsets of the next piece, and of the end of the call.
     rest: std::ops::Range<u64>,
     pieces: Vec<Bytes>,
+    /// A crash would lose the pieces (R141).
+    _note: Note,
 }
 
 impl Appends {
@@ -90,6 +93,17 @@ impl Appends {
     /// Returns true while the last piece of an append is missing.
     pub fn awaits_pieces(&self) -> bool {
         self.state.lock().joining.is_some()
+    }
+
+    pub fn is_storing(&self) -> bool {
+        self.storing.try_lock().is_err()
+    }
+
+    /// Leaves the acknowledged pieces to the next process, so that the append stays whole (R140).
+    pub fn park(&self, handle: FileHandle, notes: &Notes) -> Note {
+        let Some(joining) = self.state.lock().joining.take() else { return Note::default() };
+        let words = [handle.0, joining.pid.into(), joining.rest.start, joining.rest.end];
+        notes.add_with(Kind::Append, &words, &joining.pieces.concat())
     }
 
     /// Stores the pieces of an append that has ended early.
@@ -109,6 +123,33 @@ impl Appends {
             self.state.lock().joining = joining;
         }
         outcome
+    }
+}
+
+impl MountedFile {
+    /// Goes on with an append that an earlier process has parked.
+    pub fn inherit_append(self: &Arc<Self>, found: &Inherited<'_>, note: Note) {
+        let [_, pid, start, end] = found.words();
+        let joining = Joining { pid: pid as u32, rest: start..end, pieces: vec![found.bytes().into()], _note: note };
+        self.appends.state.lock().joining = Some(joining);
+        self.limit_wait_for_piece();
+    }
+
+    /// Stores the acknowledged pieces if the next one does not arrive in time.
+    fn limit_wait_for_piece(self: &Arc<Self>) {
+        let Some(rest) = self.appends.state.lock().joining.as_ref().map(|joining| joining.rest.clone()) else {
+            return;
+        };
+        let open = Arc::downgrade(self);
+        tokio::spawn(async move {
+            tokio::time::sleep(PIECE_TIMEOUT).await;
+            let is_stuck =
+                |open: &Arc<MountedFile>| open.appends.state.lock().joining.as_ref().is_some_and(|it| it.rest == rest);
+            if let Some(open) = open.upgrade().filter(is_stuck) {
+                // The next call on the file reports an error.
+                let _ = open.appends.finish(&open.last_file()).await;
+            }
+        });
     }
 }
 
@@ -188,31 +229,24 @@ impl Call {
     /// Adds a piece to an append that ends at the kernel's offset `end`.
     async fn join(&self, open: &Arc<MountedFile>, file: &CachedFile, piece: Piece, end: u64) -> Result<()> {
         let appends = &open.appends;
+        let begin = |rest| Joining {
+            pid: self.pid,
+            rest,
+            pieces: Vec::new(),
+            _note: self.mount.notes.add(Kind::Change, &[self.ino]),
+        };
         let held_bytes: usize = appends.state.lock().joining.iter().flat_map(|it| &it.pieces).map(Bytes::len).sum();
         if piece.end() >= end || held_bytes + piece.data.len() >= MAX_JOINED_BYTES {
             let rest = piece.end()..end;
             appends.store(file, piece.data).await?;
-            appends.state.lock().joining =
-                (!rest.is_empty()).then(|| Joining { pid: self.pid, rest, pieces: Vec::new() });
+            appends.state.lock().joining = (!rest.is_empty()).then(|| begin(rest));
         } else {
             let mut state = appends.state.lock();
-            let joining = state.joining.get_or_insert(Joining { pid: self.pid, rest: 0..0, pieces: Vec::new() });
+            let joining = state.joining.get_or_insert_with(|| begin(0..0));
             joining.rest = piece.end()..end;
             joining.pieces.push(piece.data);
         }
-        let Some(rest) = appends.state.lock().joining.as_ref().map(|joining| joining.rest.clone()) else {
-            return Ok(());
-        };
-        let open = Arc::downgrade(open);
-        tokio::spawn(async move {
-            tokio::time::sleep(PIECE_TIMEOUT).await;
-            let is_stuck =
-                |open: &Arc<MountedFile>| open.appends.state.lock().joining.as_ref().is_some_and(|it| it.rest == rest);
-            if let Some(open) = open.upgrade().filter(is_stuck) {
-                // The next call on the file reports an error.
-                let _ = open.appends.finish(&open.last_file()).await;
-            }
-        });
+        open.limit_wait_for_piece();
         Ok(())
     }
 

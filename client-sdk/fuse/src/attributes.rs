@@ -12,7 +12,9 @@ use rustix::thread::CapabilitySet;
 use crate::Result;
 use crate::call::{Call, Rights, as_user, is_squashed, may_write, outlast_program};
 use crate::convert::{self, errno};
-use crate::mount_table::{DROPPED_BYTES_ATTRIBUTE, RIGHT_ATTRIBUTE, SNAPSHOT_ATTRIBUTE, SOURCE_ATTRIBUTE};
+use crate::mount_table::{
+    DROPPED_BYTES_ATTRIBUTE, LOSS_ATTRIBUTE, RIGHT_ATTRIBUTE, SNAPSHOT_ATTRIBUTE, SOURCE_ATTRIBUTE,
+};
 use crate::options::IdMap;
 use crate::pages::Asker;
 
@@ -22,7 +24,7 @@ impl Call {
         let (mount, ino) = (&self.mount, found.value.ino());
         let attributes = convert::attributes(mount.kernel.to_kernel(ino), &found.value, mount);
         if !found.value.is_file() {
-            mount.last_attributes.lock().put(ino, attributes);
+            mount.last_attributes.put(attributes, &mount.notes);
         }
         if !self.is_visible() {
             mount.shown_owners.lock().put(ino, found.value.uid());
@@ -50,11 +52,12 @@ impl Call {
         if open.as_ref().is_some_and(|open| open.last_file().has_lost_content()) {
             return Err(Errno::ESTALE);
         }
+        self.mount.check_content(self.ino)?;
         kernel.pages(|pages| pages.note_question(self.ino));
         let _request = open.is_some().then(|| kernel.begin_size_request(self.ino, self.pid));
         let (attributes, timeout) = match cache.inode(self.ino, Caller::default()).metadata().await.map_err(errno) {
             Err(Errno::ESTALE) => {
-                let last = self.mount.last_attributes.lock().get(&self.ino).copied();
+                let last = self.mount.last_attributes.get(kernel.to_kernel(self.ino));
                 (FileAttr { nlink: 0, ..last.ok_or(Errno::ESTALE)? }, Duration::ZERO)
             }
             found => {
@@ -180,6 +183,9 @@ impl Call {
             if name == RIGHT_ATTRIBUTE.as_bytes() {
                 let is_writable = may_write(self.mount.connection.last_cache().client()) && !self.is_in_snapshot();
                 return Ok(if is_writable { "rw" } else { "ro" }.into());
+            }
+            if name == LOSS_ATTRIBUTE.as_bytes() && self.mount.aftermath.loss.is_some() {
+                return Ok(crate::crash::LOSS_MESSAGE.into());
             }
             if name == SNAPSHOT_ATTRIBUTE.as_bytes() && self.is_in_snapshot() {
                 return Ok("1".into());

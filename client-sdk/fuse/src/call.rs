@@ -110,6 +110,16 @@ impl Call {
         }
     }
 
+    /// Returns a request about locks that an earlier process has read. These need no user.
+    pub fn continued(mount: Arc<Mounted>, id: RequestId, pid: u32, ino: u64) -> Self {
+        Self { mount, ino, pid, id, uid: NOBODY, gid: NOBODY, umask: 0, is_hidden: true }
+    }
+
+    /// Returns the handle for the file that the request opens. A repeated request gets the same one (R141).
+    pub fn new_handle(&self) -> fuser::FileHandle {
+        fuser::FileHandle(crate::device::first_id(self.id))
+    }
+
     /// Returns the same request for another inode.
     pub fn at(&self, ino: u64) -> Self {
         Self { ino, ..self.clone() }

@@ -12,6 +12,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const UNKNOWN_SIGNAL_TIME: Duration = Duration::from_secs(60);
 /// Bit of SIGKILL in the masks of `/proc`. The kernel sets it for each signal that ends the process.
 const SIGKILL_BIT: u64 = 1 << 8;
+/// The unit of times in `/proc/PID/stat`, and the place of the start among the fields behind the name.
+const TICK_MILLIS: u64 = 10;
+const START_FIELD: usize = 19;
 /// Parts of the names of the kernel's functions that wait for a page, since and before Linux 5.16.
 const PAGE_WAITS: [&str; 2] = ["folio_wait", "wait_on_page"];
 
@@ -84,7 +87,31 @@ impl Processes {
     }
 
     fn status(&self, pid: u32) -> Option<String> {
-        if self.shows(pid) { std::fs::read_to_string(format!("/proc/{pid}/status")).ok() } else { None }
+        self.read(pid, "status")
+    }
+
+    fn read(&self, pid: u32, file: &str) -> Option<String> {
+        let bytes = self.shows(pid).then(|| std::fs::read(format!("/proc/{pid}/{file}")))?.ok()?;
+        // The name of a program may have any bytes.
+        Some(String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
+    }
+
+    /// Returns the time since the boot at which the process of a thread has begun, rounded down. The thread must not be in
+    /// execve(2), which holds a lock that this call needs.
+    pub fn start_of(&self, pid: u32) -> Option<Duration> {
+        let process = status_line(&self.status(pid)?, "Tgid")?.trim().parse().ok()?;
+        let stat = self.read(process, "stat")?;
+        let ticks: u64 = stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(START_FIELD)?.parse().ok()?;
+        Some(Duration::from_millis(ticks * TICK_MILLIS))
+    }
+
+    /// Returns true if a signal waits for a thread.
+    pub fn has_signal(&self, pid: u32) -> bool {
+        let status = self.status(pid).unwrap_or_default();
+        // Another thread may be about to take a signal of the whole process. The kernel prefers the first one.
+        let is_first = status_line(&status, "Tgid") == status_line(&status, "Pid");
+        let pending = status_mask(&status, "SigPnd") | if is_first { status_mask(&status, "ShdPnd") } else { 0 };
+        pending & !status_mask(&status, "SigBlk") != 0
     }
 
     /// Returns the process of a thread, if `/proc` shows it. Unlike `stat` and `cmdline`, the status needs no lock that the

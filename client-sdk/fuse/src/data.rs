@@ -45,11 +45,20 @@ impl Call {
             writes: convert::writes(flags),
             uses_pages: convert::reads(flags) || !is_direct,
             is_flushed: convert::writes(flags) || self.mount.locks.get(ino).is_some(),
+            executes: convert::executes(flags),
+            appends,
         }
     }
 
     /// Registers an open file. `found` has its attributes if it uses pages. `size` is its size, as far as it is known.
-    pub fn opened(&self, file: CachedFile, mode: OpenMode, found: Option<&Covered<Metadata>>, size: u64) -> Opened {
+    pub fn opened(
+        &self,
+        ino: u64,
+        file: CachedFile,
+        mode: OpenMode,
+        found: Option<&Covered<Metadata>>,
+        size: u64,
+    ) -> Opened {
         self.mount.listing_credit.note_use();
         let kernel = &self.mount.kernel;
         // Without waiting requests, this is the session thread, so no further one begins.
@@ -64,13 +73,18 @@ impl Call {
         answer.set(FopenFlags::FOPEN_KEEP_CACHE, found.is_none_or(open_pages));
         answer.set(FopenFlags::FOPEN_DIRECT_IO, mode.is_direct);
         answer.set(FopenFlags::FOPEN_NOFLUSH, !mode.is_flushed);
-        Opened { handle: self.mount.files.add(MountedFile::new(file, mode, size)), flags: answer }
+        let handle = self.new_handle();
+        let caller = self.caller(file.cache(), Rights::Ids);
+        let words = [handle.0, ino, caller.uid.into(), caller.gid.into(), mode.to_word(), 0, 0, 0];
+        let note = self.mount.notes.add(pando_notes::Kind::OpenFile, &words);
+        Opened { handle: self.mount.files.add(handle, MountedFile::new(file, mode, size), note), flags: answer }
     }
 
     pub async fn open(self, flags: OpenFlags) -> Result<Opened> {
         if self.is_in_snapshot() {
             return Box::pin(self.open_in_snapshot(flags)).await;
         }
+        self.mount.check_content(self.ino)?;
         let cache = self.mount.connection.cache().await;
         // R75: the kernel has checked the permissions of the local user, and lets root pass.
         let (rights, mask) =
@@ -98,7 +112,7 @@ impl Call {
             (None, Some(found)) => found.len(),
             (None, None) => inode.metadata().await.map_err(errno)?.value.len(),
         };
-        Ok(self.opened(file, mode, found.as_ref(), size))
+        Ok(self.opened(self.ino, file, mode, found.as_ref(), size))
     }
 
     /// Returns an open file, and the file of the present session behind it.
@@ -183,6 +197,11 @@ impl Call {
         let open = self.mount.files.get(handle).ok_or(Errno::EBADF)?;
         // Pages of a mapped file have a place, whatever the flags of the open file are.
         let is_page = kind.contains(WriteFlags::FUSE_WRITE_CACHE);
+        // R141: the kernel would drop a page that is refused. The next fsync or close reports the crash.
+        if !is_page {
+            self.mount.check_change(self.id, self.pid)?;
+            open.check_crash()?;
+        }
         let has_append_flag = !is_page && convert::flags(flags).contains(OFlags::APPEND);
         // The kernel sends the parts of a large asynchronous append at the same time. Nothing may wait before this lock.
         let _in_order = if has_append_flag { Some(open.appends.order.lock().await) } else { None };
@@ -240,6 +259,7 @@ impl Call {
             return Ok(());
         }
         let (open, file) = self.file(handle).await?;
+        open.check_crash()?;
         open.appends.finish(&file).await?;
         file.sync().await.map_err(errno)
     }

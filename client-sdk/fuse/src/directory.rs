@@ -110,7 +110,18 @@ impl Call {
         let mut listing = Listing::new(cached.is_some(), small.is_some(), parent);
         listing.is_bare = small.is_some_and(|found| self.mount.listing_credit.is_bare(found.value.entries()));
         listing.snapshots = snapshots.map(|(_, ino)| ino);
-        Ok(Opened { handle: self.mount.directories.add(Mutex::new(listing)), flags })
+        Ok(Opened { handle: self.add_directory(listing), flags })
+    }
+
+    /// Registers an open directory.
+    pub fn add_directory(&self, listing: Listing) -> FileHandle {
+        let handle = self.new_handle();
+        let words = [handle.0, self.ino, listing.parent, listing.is_cached.into(), listing.is_small.into()];
+        self.mount.directories.add(
+            handle,
+            Mutex::new(listing),
+            self.mount.notes.add(pando_notes::Kind::OpenDirectory, &words),
+        )
     }
 
     pub async fn releasedir(self, handle: FileHandle) -> Result<()> {

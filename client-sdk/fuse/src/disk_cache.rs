@@ -12,10 +12,11 @@ use pando_metrics::Scrape;
 
 use crate::options::MountOptions;
 
-/// Opens the cache, if the options name one. `place` is the absolute path of the mount point.
-pub async fn open(options: &MountOptions, place: &Path) -> Result<Option<Arc<DiskCache>>, String> {
+/// Opens the cache, if the options name one. `place` is the absolute path of the mount point, if a look at it
+/// cannot wait for this process.
+pub async fn open(options: &MountOptions, place: Option<&Path>) -> Result<Option<Arc<DiskCache>>, String> {
     let Some(dir) = &options.cache_dir else { return Ok(None) };
-    DiskCache::open(dir, options.cache_dir_bytes, Some(place)).await.map(Some).map_err(|error| error.to_string())
+    DiskCache::open(dir, options.cache_dir_bytes, place).await.map(Some).map_err(|error| error.to_string())
 }
 
 /// Returns the number of bytes that the disk has not kept, or the reason why it keeps none. `pando warm` asks for that.

@@ -1,11 +1,12 @@
 //! Open files.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use fuser::{Errno, FileHandle};
 use pando_client::CachedFile;
 use pando_client::ReconnectingCache;
+use pando_notes::Note;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 
@@ -13,36 +14,63 @@ use crate::Result;
 use crate::appends::Appends;
 use crate::convert::errno;
 
+/// The words of the note about an open file. That of a directory begins with the same two.
+#[derive(Clone, Copy)]
+pub enum FileWord {
+    Handle,
+    Ino,
+    Uid,
+    Gid,
+    Mode,
+    LockedIn,
+    PredatesLoss,
+    LacksContent,
+}
+
 /// Table of open files or directories, by the number that the kernel knows.
 #[derive(Debug)]
-pub struct Handles<T> {
-    next: AtomicU64,
-    open: Mutex<FxHashMap<u64, Arc<T>>>,
-}
+pub struct Handles<T>(Mutex<FxHashMap<u64, (Arc<T>, Note)>>);
 
 impl<T> Default for Handles<T> {
     fn default() -> Self {
-        Self { next: AtomicU64::new(1), open: Mutex::default() }
+        Self(Mutex::default())
     }
 }
 
 impl<T> Handles<T> {
-    pub fn add(&self, open: T) -> FileHandle {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.open.lock().insert(number, Arc::new(open));
-        FileHandle(number)
+    pub fn add(&self, handle: FileHandle, open: T, note: Note) -> FileHandle {
+        self.0.lock().insert(handle.0, (Arc::new(open), note));
+        handle
     }
 
     pub fn get(&self, handle: FileHandle) -> Option<Arc<T>> {
-        self.open.lock().get(&handle.0).cloned()
+        self.0.lock().get(&handle.0).map(|(open, _)| Arc::clone(open))
+    }
+
+    pub fn noted_inode(&self, handle: FileHandle) -> Option<u64> {
+        self.0.lock().get(&handle.0).map(|(_, note)| note.get(FileWord::Ino as usize))
+    }
+
+    pub fn all(&self) -> Vec<(FileHandle, Arc<T>)> {
+        self.0.lock().iter().map(|(handle, (open, _))| (FileHandle(*handle), Arc::clone(open))).collect()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.open.lock().is_empty()
+        self.0.lock().is_empty()
     }
 
     pub fn remove(&self, handle: FileHandle) -> Option<Arc<T>> {
-        self.open.lock().remove(&handle.0)
+        self.0.lock().remove(&handle.0).map(|(open, _)| open)
+    }
+}
+
+impl Handles<MountedFile> {
+    /// Notes the session in which an open file has locks, or 0 if it has none.
+    pub fn set_locked_in(&self, handle: FileHandle, session: u64) {
+        if let Some((open, note)) = self.0.lock().get(&handle.0) {
+            open.locked_in.store(session, Ordering::Relaxed);
+            note.set(FileWord::LockedIn as usize, session);
+        }
     }
 }
 
@@ -59,6 +87,31 @@ pub struct OpenMode {
     pub uses_pages: bool,
     /// The kernel reports each close(2).
     pub is_flushed: bool,
+    /// The file runs as a program.
+    pub executes: bool,
+    /// The file is opened with `O_APPEND`.
+    pub appends: bool,
+}
+
+impl OpenMode {
+    pub fn to_word(self) -> u64 {
+        let bits = [
+            self.is_direct,
+            self.only_reads,
+            self.writes,
+            self.uses_pages,
+            self.is_flushed,
+            self.executes,
+            self.appends,
+        ];
+        bits.into_iter().enumerate().map(|(at, bit)| u64::from(bit) << at).sum()
+    }
+
+    pub fn from_word(word: u64) -> Self {
+        let [is_direct, only_reads, writes, uses_pages, is_flushed, executes, appends] =
+            std::array::from_fn(|at| word >> at & 1 != 0);
+        Self { is_direct, only_reads, writes, uses_pages, is_flushed, executes, appends }
+    }
 }
 
 /// An open file. A new session of the mount opens it again at the next use.
@@ -67,8 +120,12 @@ pub struct MountedFile {
     pub mode: OpenMode,
     /// The open file, which belongs to the session that has opened it.
     file: Mutex<Arc<CachedFile>>,
-    /// A program may rely on locks that it has taken through this file.
-    has_locks: AtomicBool,
+    /// A program may rely on locks that it has taken through this file, in this session. 0 if it has none.
+    locked_in: AtomicU64,
+    /// The file was open when a crash lost changes, or left an append in doubt (R141).
+    predates_loss: bool,
+    /// The file has no name, and a crash has lost some of its writes.
+    pub lacks_content: bool,
     pub appends: Appends,
     pub borrowed: Mutex<Option<crate::share::Borrowed>>,
 }
@@ -78,14 +135,32 @@ impl MountedFile {
         Self {
             mode,
             file: Mutex::new(Arc::new(file)),
-            has_locks: false.into(),
+            locked_in: 0.into(),
+            predates_loss: false,
+            lacks_content: false,
             appends: Appends::new(size),
             borrowed: Mutex::default(),
         }
     }
 
-    pub fn set_has_locks(&self, has_locks: bool) {
-        self.has_locks.store(has_locks, Ordering::Relaxed);
+    /// Returns the open that an earlier process has noted.
+    pub fn inherit(file: CachedFile, note: &Note) -> Self {
+        let word = |word: FileWord| note.get(word as usize);
+        Self {
+            locked_in: word(FileWord::LockedIn).into(),
+            predates_loss: word(FileWord::PredatesLoss) != 0,
+            lacks_content: word(FileWord::LacksContent) != 0,
+            ..Self::new(file, OpenMode::from_word(word(FileWord::Mode)), 0)
+        }
+    }
+
+    pub fn has_locks(&self) -> bool {
+        self.locked_in.load(Ordering::Relaxed) != 0
+    }
+
+    /// Fails if a crash may have lost writes through this open.
+    pub fn check_crash(&self) -> Result<()> {
+        if self.mode.writes && (self.predates_loss || self.lacks_content) { Err(Errno::EIO) } else { Ok(()) }
     }
 
     /// Returns the file of the present session.
@@ -95,7 +170,11 @@ impl MountedFile {
     /// may have them now (R49).
     pub async fn file(&self, connection: &ReconnectingCache) -> Result<Arc<CachedFile>> {
         let file = self.last_file();
-        if self.has_locks.load(Ordering::Relaxed) && file.has_lost_locks() {
+        let has_lost_locks = match self.locked_in.load(Ordering::Relaxed) {
+            0 => false,
+            session => session != file.cache().client().id().0 || file.has_lost_locks(),
+        };
+        if has_lost_locks || self.lacks_content {
             return Err(Errno::EIO);
         }
         if !file.cache().client().is_ended() {
@@ -116,6 +195,6 @@ impl MountedFile {
     pub fn flush(&self) -> Result<()> {
         let file = self.file.lock();
         file.order_later_changes();
-        file.check_losses().map_err(errno)
+        file.check_losses().map_err(errno).and(self.check_crash())
     }
 }

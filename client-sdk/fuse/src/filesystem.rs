@@ -19,6 +19,7 @@ use pando_client::{AttributeChanges, FileKind, FileLock};
 use crate::convert::GENERATION;
 use crate::data::Opened;
 use crate::directory::Listed;
+use crate::facts::Fact;
 use crate::locks::END_OF_FILE;
 use crate::mounted::Mounted;
 use crate::moved_dirs::may_be_stand_in;
@@ -113,6 +114,8 @@ impl Filesystem for MountedFilesystem {
             wanted |= InitFlags::FUSE_ALLOW_IDMAP;
         }
         self.0.kernel.set_capabilities(config.capabilities());
+        self.0.facts.set(Fact::Capabilities, config.capabilities().bits());
+        self.0.facts.set(Fact::KernelVersion, config.kernel_abi().1);
         let _ = config.set_max_background(MAX_BACKGROUND_REQUESTS);
         config
             .add_capabilities(wanted & config.capabilities())

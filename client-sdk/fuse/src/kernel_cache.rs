@@ -2,26 +2,30 @@
 
 mod names;
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use fuser::{INodeNo, InitFlags, Notifier};
 use futures_util::future::BoxFuture;
 use pando_client::{Cache, CachedFile, Caller, Covered, Metadata, OuterCache, ReconnectingCache};
+use pando_notes::Notes;
 use pando_rpc::waiting_for;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::caller::Processes;
 use crate::moved_dirs::{MovedDirs, may_be_stand_in};
-use crate::name_table::NameTable;
+use crate::name_table::{NAME_TIMEOUT, NameTable};
 use crate::pages::{Asker, PageUpdate, Pages};
 use crate::readers::Readers;
 use crate::shrink::{MAX_DELAY, Step};
 
 /// Time for which the kernel keeps attributes that a lease covers.
 const ATTRIBUTE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Time after which the kernel has dropped all answers of a mount that keeps notes. Such a mount gives attributes the
+/// timeout of names, because the next process does not know them (R140).
+pub const FORGETTING_TIME: Duration = NAME_TIMEOUT.saturating_add(Duration::from_millis(250));
 /// Longest time that a recall waits for names to expire.
 const RECALL_WAIT: Duration = Duration::from_millis(20);
 /// Time between two attempts to expire names, and between two checks of a walk that waits.
@@ -51,6 +55,11 @@ pub struct KernelCache {
     notifier: OnceLock<Notifier>,
     /// The mount is about to end.
     is_ending: AtomicBool,
+    attribute_timeout: Duration,
+    /// The kernel may keep answers. That ends before a hand-over.
+    may_keep: AtomicBool,
+    /// The number of running notifications about pages.
+    page_changes: AtomicUsize,
     tables: Mutex<Tables>,
     pub readers: Readers,
     pub moved_dirs: Mutex<MovedDirs>,
@@ -86,16 +95,19 @@ impl Drop for SizeRequest<'_> {
 }
 
 impl KernelCache {
-    pub fn new(root: u64, names: NameTable) -> Self {
-        let tables = Tables { names, pages: Pages::default() };
+    pub fn new(root: u64, names: NameTable, notes: &Notes) -> Self {
+        let tables = Tables { names, pages: Pages::new(notes.clone()) };
         Self {
             root,
             capabilities: OnceLock::new(),
             notifier: OnceLock::new(),
             is_ending: AtomicBool::new(false),
+            attribute_timeout: if notes.are_kept() { NAME_TIMEOUT } else { ATTRIBUTE_TIMEOUT },
+            may_keep: true.into(),
+            page_changes: 0.into(),
             tables: Mutex::new(tables),
             readers: Readers::default(),
-            moved_dirs: Mutex::default(),
+            moved_dirs: Mutex::new(MovedDirs::new(notes.clone())),
             processes: Processes::new(),
             threads: Semaphore::new(MAX_THREADS),
             changed: Notify::new(),
@@ -114,6 +126,14 @@ impl KernelCache {
     /// Connects to the kernel, before its first request is served.
     pub fn connect(&self, notifier: Notifier) {
         let _ = self.notifier.set(notifier);
+    }
+
+    pub fn allow_keeping(&self, may_keep: bool) {
+        self.may_keep.store(may_keep, Ordering::Relaxed);
+    }
+
+    pub fn is_changing_pages(&self) -> bool {
+        self.page_changes.load(Ordering::Relaxed) > 0
     }
 
     pub fn is_ending(&self) -> bool {
@@ -162,10 +182,12 @@ impl KernelCache {
     /// Sends a notification about the pages of a file. Blocks while the kernel takes a smaller size (R111).
     fn notify_pages(&self, ino: u64, send: impl FnOnce(&Notifier) -> std::io::Result<()>) {
         let began = Instant::now();
+        self.page_changes.fetch_add(1, Ordering::Relaxed);
         while !self.pages(|pages| pages.begin_notification(ino, began.elapsed() >= MAX_DELAY)) {
             std::thread::sleep(POLL_INTERVAL);
         }
         self.notify(send);
+        self.page_changes.fetch_sub(1, Ordering::Relaxed);
         self.pages(|pages| pages.end_notification(ino));
     }
 
@@ -241,7 +263,7 @@ impl KernelCache {
         tables.pages.observe(&found.value, is_covered);
         tables.pages.note_answer(ino, found.value.len(), thread);
         let may_keep = is_covered && tables.pages.may_keep_attributes(ino) && !tables.names.is_expiring(ino);
-        if may_keep { ATTRIBUTE_TIMEOUT } else { Duration::ZERO }
+        if may_keep && self.may_keep.load(Ordering::Relaxed) { self.attribute_timeout } else { Duration::ZERO }
     }
 
     /// Removes the pages of a file, and blocks until no reader holds one. The kernel waits for their reads and writes.

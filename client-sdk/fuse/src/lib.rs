@@ -3,6 +3,9 @@
 //! | file | contents |
 //! |---|---|
 //! | `mount.rs`, `options.rs` | [`Mount`]: start and end of a mount; its options |
+//! | `mount/take_over.rs`, `inherit.rs`, `park.rs`, `gate.rs` | a process continues the mount of another one; that one stops for it (R140) |
+//! | `facts.rs`, `crash.rs`, `jobs.rs` | the note about the mount itself; the calls that fail after a crash (R141) |
+//! | `kept.rs`, `link.rs`, `device.rs` | the descriptors that keep a mount alive; their transport; `/dev/fuse` past fuser |
 //! | `mount_table.rs` | [`MountEntry`]: the mounts of this machine |
 //! | `mount_point.rs` | [`MountPoint`]: the unmount; the guard of the directory below a mount |
 //! | `filesystem.rs` | the requests of the kernel, and their replies |
@@ -24,6 +27,7 @@
 //! | `moved_dirs.rs` | directories that another client has moved (R112) |
 //! | `call/stat_process.rs` | calls on this mount by another process, which make the kernel take a size or move a name |
 //! | `files.rs`, `listing.rs`, `lock_table.rs` | open files, open directories, holders of locks |
+//! | `last_attributes.rs` | the attributes of directories and special files after their removal |
 //! | `listing_credit.rs` | the listings that come without attributes |
 //! | `convert.rs`, `listing_reply.rs` | attributes, flags, errors and listings in the form of the kernel |
 //!
@@ -37,13 +41,22 @@ mod attributes;
 mod call;
 mod caller;
 mod convert;
+mod crash;
 mod data;
+mod device;
 mod directory;
 mod disk_cache;
+mod facts;
 mod files;
 mod filesystem;
 mod frame;
+mod gate;
+mod inherit;
+mod jobs;
+mod kept;
 mod kernel_cache;
+mod last_attributes;
+mod link;
 mod listing;
 mod listing_credit;
 mod listing_reply;
@@ -59,6 +72,7 @@ mod name_table;
 mod names;
 mod options;
 mod pages;
+mod park;
 mod read_replies;
 mod readers;
 mod removers;
@@ -75,7 +89,10 @@ mod spin;
 mod unopened;
 mod write_call;
 
-pub use mount::{Mount, MountError};
+pub use device::Handshake;
+pub use kept::KeptMount;
+pub use link::{Link, Listener};
+pub use mount::{Mount, MountError, TakeOver};
 pub use mount_point::MountPoint;
 pub use mount_table::MountEntry;
 pub use options::{Frame, IdMap, MountOptions};

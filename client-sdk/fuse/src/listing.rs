@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use fuser::{FileType, INodeNo};
 use pando_client::FileKind;
+use pando_notes::{Kind, Note, Notes};
 use pando_proto::MAX_NAME_BYTES;
 use pando_proto::snapshots::DIRECTORY;
 use tokio::sync::Mutex;
@@ -75,20 +76,33 @@ impl Page {
 }
 
 /// The pages that were read last. An NFS server opens a directory anew for each reply.
-#[derive(Default)]
-pub struct RecentPages(parking_lot::Mutex<VecDeque<Arc<Page>>>);
+pub struct RecentPages {
+    pages: parking_lot::Mutex<VecDeque<(Arc<Page>, Note)>>,
+    notes: Notes,
+}
 
 impl RecentPages {
+    /// Returns the pages of the earlier process, if there was one. Only their names are of use.
+    pub fn new(notes: &Notes) -> Self {
+        let pages = notes.inherited(Kind::ListedPage).into_iter().map(|found| {
+            let [dir] = found.words();
+            let page = Page::new(dir, found.bytes().split(|byte| *byte == b'/').map(|name| (name, 0, FileKind::File)));
+            (Arc::new(page), found.keep())
+        });
+        Self { pages: parking_lot::Mutex::new(pages.collect()), notes: notes.clone() }
+    }
+
     fn add(&self, page: &Arc<Page>) {
-        let mut pages = self.0.lock();
+        let names = Vec::from_iter(page.entries.iter().map(|entry| page.name(entry))).join(&b'/');
+        let mut pages = self.pages.lock();
         pages.truncate(MAX_RECENT_PAGES - 1);
-        pages.push_front(Arc::clone(page));
+        pages.push_front((Arc::clone(page), self.notes.add_with(Kind::ListedPage, &[page.dir], &names)));
     }
 
     /// Returns the name with a hash, or else a name near which the directory was listed last.
     fn find(&self, dir: u64, hash: u64) -> Result<Vec<u8>, Vec<u8>> {
-        let pages = self.0.lock();
-        let mut of_dir = pages.iter().filter(|page| page.dir == dir);
+        let pages = self.pages.lock();
+        let mut of_dir = pages.iter().map(|(page, _)| page).filter(|page| page.dir == dir);
         let found = of_dir.clone().find_map(|page| Some(page.name(&page.entries[page.find(hash)?]).to_vec()));
         found.ok_or_else(|| of_dir.next().map(|page| page.last_name().to_vec()).unwrap_or_default())
     }
@@ -119,7 +133,7 @@ pub struct Listing {
     /// The listing answers no lookups.
     pub is_bare: bool,
     /// A listing from the beginning has the order of the hashes.
-    is_small: bool,
+    pub is_small: bool,
     /// The inode of `..`. 0 if the rank has not named it.
     pub parent: u64,
     /// The inode of `.snapshots`, if the kernel searches the listing for it.

@@ -31,7 +31,7 @@ fn bytes_of(name: &[u8]) -> usize {
 }
 
 /// Returns the bits of a mode that give the type of a file.
-fn type_bits(kind: FileType) -> u32 {
+pub fn type_bits(kind: FileType) -> u32 {
     use rustix::fs::FileType as Kind;
     let kind = match kind {
         FileType::RegularFile => Kind::RegularFile,

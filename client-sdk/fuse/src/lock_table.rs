@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use fuser::{FileHandle, LockOwner};
+use fuser::{FileHandle, LockOwner, RequestId};
+use pando_client::FileLock;
+use pando_notes::Note;
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
 use tokio::sync::Notify;
@@ -19,26 +21,56 @@ pub struct Holder {
 #[derive(Default)]
 pub struct FileLocks {
     /// The mutex also keeps the requests in their order. The kernel does not wait for the release of an open file.
-    pub holders: tokio::sync::Mutex<Vec<Holder>>,
+    pub holders: tokio::sync::Mutex<Vec<(Holder, Note)>>,
     /// This signal wakes the waiters after an unlock.
     pub changed: Notify,
 }
 
 /// The files on which programs of this mount may have locks.
 #[derive(Default)]
-pub struct LockTable(Mutex<FxHashMap<u64, Arc<FileLocks>>>);
+pub struct LockTable {
+    files: Mutex<FxHashMap<u64, Arc<FileLocks>>>,
+    /// The requests that wait for the lock of another owner. A hand-over does not wait for them (R140).
+    waits: Mutex<FxHashMap<RequestId, Note>>,
+}
+
+/// The time in which a request waits for a lock.
+pub struct LockWait<'t>(&'t LockTable, RequestId);
+
+impl Drop for LockWait<'_> {
+    fn drop(&mut self) {
+        self.0.waits.lock().remove(&self.1);
+    }
+}
+
+pub fn lock_to_words(lock: FileLock) -> [u64; 6] {
+    [lock.owner, lock.pid.into(), lock.kind as u64, lock.start, lock.end, lock.is_flock.into()]
+}
+
+pub fn lock_from_words([owner, pid, kind, start, end, is_flock]: [u64; 6]) -> FileLock {
+    FileLock { owner, pid: pid as u32, kind: kind as i32, start, end, is_flock: is_flock != 0, ..FileLock::default() }
+}
 
 impl LockTable {
+    pub fn begin_wait(&self, id: RequestId, note: Note) -> LockWait<'_> {
+        self.waits.lock().insert(id, note);
+        LockWait(self, id)
+    }
+
+    pub fn is_waiting(&self, id: RequestId) -> bool {
+        self.waits.lock().contains_key(&id)
+    }
+
     pub fn get(&self, ino: u64) -> Option<Arc<FileLocks>> {
-        self.0.lock().get(&ino).cloned()
+        self.files.lock().get(&ino).cloned()
     }
 
     pub fn get_or_add(&self, ino: u64) -> Arc<FileLocks> {
-        Arc::clone(self.0.lock().entry(ino).or_default())
+        Arc::clone(self.files.lock().entry(ino).or_default())
     }
 
     pub fn forget_if_unused(&self, ino: u64) {
-        let mut files = self.0.lock();
+        let mut files = self.files.lock();
         let is_empty = |file: &Arc<FileLocks>| file.holders.try_lock().is_ok_and(|holders| holders.is_empty());
         if files.get(&ino).is_some_and(|file| Arc::strong_count(file) == 1 && is_empty(file)) {
             files.remove(&ino);

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use fuser::{Errno, FileHandle, LockOwner};
 use pando_client::{Caller, FileLock, LockKind};
+use pando_notes::Kind;
 use pando_rpc::{Backoff, waiting_for};
 
 use crate::Result;
 use crate::call::Call;
 use crate::convert::errno;
-use crate::lock_table::{FileLocks, Holder};
+use crate::lock_table::{FileLocks, Holder, LockWait, lock_to_words};
 
 /// The label of the wait for a lock.
 pub const LOCK_OF_ANOTHER_OWNER: &str = "a lock of another owner";
@@ -70,9 +71,11 @@ impl Call {
         let locks = self.mount.locks.get_or_add(self.ino);
         let began = Instant::now();
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        let mut wait = None;
         loop {
             let changed = locks.changed.notified();
             let Some(conflict) = self.try_lock(&locks, handle, wanted).await? else {
+                drop(wait);
                 if wanted.kind() == LockKind::Write {
                     // The lock is taken in any case.
                     let _ = Box::pin(self.update_kernel_size(handle)).await;
@@ -85,8 +88,17 @@ impl Call {
             if waits && self.is_interrupted() {
                 return Err(Errno::EINTR);
             }
+            if waits {
+                wait.get_or_insert_with(|| self.begin_lock_wait(handle, wanted));
+            }
             let _ = waiting_for(LOCK_OF_ANOTHER_OWNER, tokio::time::timeout(backoff.next_pause(), changed)).await;
         }
+    }
+
+    /// Notes that the request waits for the lock of another owner, so that a later process can go on with it.
+    pub fn begin_lock_wait(&self, handle: FileHandle, wanted: FileLock) -> LockWait<'_> {
+        let words = [&[self.id.0, self.pid.into(), self.ino, handle.0][..], &lock_to_words(wanted)].concat();
+        self.mount.locks.begin_wait(self.id, self.mount.notes.add(Kind::LockWait, &words))
     }
 
     async fn request_lock(&self, handle: FileHandle, wanted: FileLock, is_test: bool) -> Result<Option<Conflict>> {
@@ -101,17 +113,19 @@ impl Call {
         let mut holders = locks.holders.lock().await;
         let holder = Holder { owner: LockOwner(wanted.owner), is_flock: wanted.is_flock, handle };
         // The holder is noted first, because the request may take effect after the caller was killed.
-        if !holders.contains(&holder) {
-            holders.push(holder);
+        if !holders.iter().any(|(other, _)| *other == holder) {
+            let words = [self.ino, wanted.owner, wanted.is_flock.into(), handle.0];
+            holders.push((holder, self.mount.notes.add(Kind::LockHolder, &words)));
         }
         if let Some(conflict) = self.request_lock(handle, wanted, false).await? {
             return Ok(Some(conflict));
         }
         let ends_all = (wanted.kind(), wanted.start, wanted.end) == (LockKind::Unspecified, 0, END_OF_FILE);
         if let Some(open) = self.mount.files.get(handle) {
-            open.set_has_locks(!ends_all);
+            let session = if ends_all { 0 } else { open.last_file().cache().client().id().0 };
+            self.mount.files.set_locked_in(handle, session);
         }
-        holders.retain(|other| !ends_all || *other != holder);
+        holders.retain(|(other, _)| !ends_all || *other != holder);
         locks.changed.notify_waiters();
         Ok(None)
     }
@@ -120,7 +134,7 @@ impl Call {
     pub async fn announce_close(&self, handle: FileHandle) {
         let Some(locks) = self.mount.locks.get(self.ino) else { return };
         let holders = locks.holders.lock().await;
-        for holder in holders.iter().filter(|holder| holder.handle == handle) {
+        for (holder, _) in holders.iter().filter(|(holder, _)| holder.handle == handle) {
             let lock = FileLock { owner: holder.owner.0, is_flock: holder.is_flock, ..FileLock::default() };
             // Without the mark, the lock only ends a moment later for other mounts.
             let _ = self.mount.connection.cache().await.inode(self.ino, Caller::default()).announce_close(lock).await;
@@ -134,11 +148,11 @@ impl Call {
         let ino = self.ino;
         let mut releasing = Box::pin(async move {
             let mut holders = locks.holders.lock().await;
-            for Holder { owner, is_flock, .. } in
-                holders.extract_if(.., |holder| is_released(holder)).collect::<Vec<_>>()
+            for (Holder { owner, is_flock, .. }, _note) in
+                holders.extract_if(.., |(holder, _)| is_released(holder)).collect::<Vec<_>>()
             {
                 // The close of a file that was only read may be noticed late, when the owner has new locks.
-                if holders.iter().any(|other| (other.owner, other.is_flock) == (owner, is_flock)) {
+                if holders.iter().any(|(other, _)| (other.owner, other.is_flock) == (owner, is_flock)) {
                     continue;
                 }
                 let unlock = FileLock { owner: owner.0, is_flock, end: END_OF_FILE, ..FileLock::default() };

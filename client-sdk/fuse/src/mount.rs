@@ -1,7 +1,9 @@
 //! Start and end of a mount.
 
+mod take_over;
+
 use std::io;
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -10,11 +12,16 @@ use std::time::{Duration, Instant, SystemTime};
 
 use fuser::{Config, MountOption, Session, SessionACL};
 use pando_client::{CacheOptions, Client, ClientBuilder, Error, Metadata, Reason, ReconnectingCache};
+use pando_disk_cache::DiskCache;
+use pando_notes::Notes;
 use pando_rpc::HttpPort;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
+pub use self::take_over::TakeOver;
 use crate::call::may_write;
+use crate::crash::LOSS_MESSAGE;
+use crate::facts::{Fact, Facts};
 use crate::filesystem::MountedFilesystem;
 use crate::frame::{FRAME_DIR, MountedFrame};
 use crate::kernel_cache::KernelCache;
@@ -117,6 +124,30 @@ impl Mount {
         mount_point: &Path,
         options: &MountOptions,
     ) -> Result<Self, MountError> {
+        Self::start_with(mons, source, mount_point, options, Notes::default()).await
+    }
+
+    /// Starts a mount that another process can [take over](Self::take_over).
+    ///
+    /// # Errors
+    /// See [`MountError`].
+    pub async fn start_lasting(
+        mons: &str,
+        source: &Path,
+        mount_point: &Path,
+        options: &MountOptions,
+    ) -> Result<Self, MountError> {
+        let notes = Notes::create().map_err(|error| MountError::Io(mount_point.to_owned(), error))?;
+        Self::start_with(mons, source, mount_point, options, notes).await
+    }
+
+    async fn start_with(
+        mons: &str,
+        source: &Path,
+        mount_point: &Path,
+        options: &MountOptions,
+        notes: Notes,
+    ) -> Result<Self, MountError> {
         let preparing = {
             let path = mount_point.to_owned();
             let options = options.clone();
@@ -126,15 +157,15 @@ impl Mount {
         let (_guard, guard_problem) =
             joined(tokio::task::spawn_blocking(preparing).await).map_err(|error| mount_error(mount_point, error))??;
         let http = crate::metrics::bind(options).await.map_err(|error| MountError::Metrics(error.message))?;
-        // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
-        let cache = CacheOptions { bytes: options.cache.bytes / 8 * 5, ..options.cache };
         let place = std::path::absolute(mount_point).unwrap_or_else(|_| mount_point.to_owned());
-        let mut builder = session_builder(mons, source, &place, options);
-        let disk_cache = crate::disk_cache::open(options, &place).await.map_err(MountError::DiskCache)?;
-        if let Some(disk) = &disk_cache {
-            builder = builder.content_store(Arc::clone(disk) as _);
-        }
-        let (client, (root, in_snapshot)) = find_root(&builder, source, options.wait).await?;
+        let disk_cache = crate::disk_cache::open(options, Some(&place)).await.map_err(MountError::DiskCache)?;
+        let facts = Facts::new(&notes);
+        let mut setup = Setup { mons, source, place: place.clone(), options: options.clone(), notes, disk_cache };
+        let connect = || async {
+            let client = setup.builder().connect().await?;
+            Ok((find_root(&client, source).await?, client))
+        };
+        let ((root, in_snapshot), client) = repeat_while_away(options.wait, connect).await?;
         if !root.is_dir() {
             return Err(MountError::NotADirectory(source.to_owned()));
         }
@@ -143,27 +174,18 @@ impl Mount {
         let is_plain = !rustix::process::geteuid().is_root() || in_snapshot.is_some();
         let no_suid = options.no_suid || is_plain;
         let no_dev = options.no_dev || is_plain;
-        let options = &MountOptions { read_only, no_suid, no_dev, ..options.clone() };
+        setup.options = MountOptions { read_only, no_suid, no_dev, ..options.clone() };
         let shows_one_snapshot = in_snapshot.as_ref().is_some_and(|path| !path.lists_snapshots());
         let frame = options.frame.clone();
         let top = if shows_one_snapshot { lasting_number(&root, frame.is_some()) } else { root.ino() };
         let kernel_root = if frame.is_some() { FRAME_DIR } else { top };
-        let names = NameTable::new((options.cache.bytes / 32 * 3) as usize, options.is_private);
-        let kernel = Arc::new(KernelCache::new(kernel_root, names));
-        let connection = ReconnectingCache::start(client, builder, cache, Some(Arc::clone(&kernel) as _)).await?;
-        let [max, default] =
-            REQUEST_TIMEOUT_FILES.map(|file| request_deadline(std::fs::read_to_string(file).ok().as_deref()));
-        let source = format!("{mons}:{}", source.display());
-        let config = config(options, &source);
-        let mut mounted = Mounted::new(
-            options.clone(),
-            source,
-            place.clone(),
-            connection.clone(),
-            Arc::clone(&kernel),
-            max.min(default),
-        );
-        mounted.disk_cache = disk_cache;
+        let mut mounted = setup.into_state(client, kernel_root, facts).await?;
+        let config = config(&mounted.options, &mounted.source);
+        mounted.facts.set(Fact::Top, top);
+        mounted.facts.set(Fact::HasAcls, mounted.has_acls);
+        mounted.facts.set(Fact::ShowsOneSnapshot, shows_one_snapshot);
+        mounted.facts.set(Fact::NoSuid, no_suid);
+        mounted.facts.set(Fact::NoDev, no_dev);
         mounted.one_snapshot = in_snapshot.clone().filter(|_| shows_one_snapshot);
         mounted.frame = frame.map(|frame| MountedFrame { frame, top, made_at: SystemTime::now() });
         if let Some(path) = in_snapshot {
@@ -178,14 +200,31 @@ impl Mount {
         let (device, session, point) = match joined(tokio::task::spawn_blocking(mounting).await) {
             Ok(started) => started,
             Err(error) => {
-                connection.close().await?;
+                mounted.connection.clone().close().await?;
                 return Err(mount_error(mount_point, error));
             }
         };
+        mounted.facts.set(Fact::DeviceNumber, point.minor_number());
+        Ok(Self { guard_problem, ..Self::serve(mounted, session, device, point, http) })
+    }
+
+    /// Begins to answer the requests of the kernel.
+    fn serve(
+        mounted: Arc<Mounted>,
+        session: Session<MountedFilesystem>,
+        device: OwnedFd,
+        point: MountPoint,
+        http: Option<HttpPort>,
+    ) -> Self {
+        let kernel = Arc::clone(&mounted.kernel);
+        let connection = mounted.connection.clone();
+        let stop_wait = mounted.options.stop_wait;
+        let crashed = if mounted.aftermath.loss.is_some() { Err(io::Error::other(LOSS_MESSAGE)) } else { Ok(()) };
         kernel.connect(session.notifier());
         mounted.device.get_or_init(|| device);
         let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
-        if let Some(Ok(device)) = (has_cores && !options.no_spin).then(|| session.as_fd().try_clone_to_owned()) {
+        if let Some(Ok(device)) = (has_cores && !mounted.options.no_spin).then(|| session.as_fd().try_clone_to_owned())
+        {
             mounted.spinner.get_or_init(|| Spinner::new(device));
         }
         let abandon = Arc::new(Notify::new());
@@ -218,9 +257,9 @@ impl Mount {
                 task.abort();
             }
             kernel.note_end();
-            connection.close().await.map_err(Error::into_io_with_message).and(served)
+            crashed.and(connection.close().await.map_err(Error::into_io_with_message)).and(served)
         });
-        Ok(Self { point, mounted: state, stop_wait: options.stop_wait, guard_problem, abandon, leave, ended })
+        Self { point, mounted: state, stop_wait, guard_problem: None, abandon, leave, ended }
     }
 
     /// Returns the reason why the option `guard` does not keep all writes from the bare directory.
@@ -317,7 +356,20 @@ fn guard(dir: &Path, options: &MountOptions) -> (Option<Guard>, Option<String>) 
     }
 }
 
-async fn serve_metrics(port: Option<HttpPort>, mounted: Arc<Mounted>) {
+async fn serve_metrics(mut port: Option<HttpPort>, mounted: Arc<Mounted>) {
+    // After a hand-over, the earlier process may have the port for a moment longer.
+    let mut has_warned = false;
+    while port.is_none() && mounted.metrics.is_some() {
+        match crate::metrics::bind(&mounted.options).await {
+            Ok(bound) => port = bound,
+            Err(error) => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(%error, "the mount serves no metrics yet, and keeps trying");
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
+    }
     let Some((port, metrics)) = port.zip(mounted.metrics.clone()) else { return };
     let routes = pando_metrics::routes(Arc::new(move |caller| {
         let waiting = mounted.waiting.lock().len();
@@ -328,6 +380,39 @@ async fn serve_metrics(port: Option<HttpPort>, mounted: Arc<Mounted>) {
         Ok(scrape)
     }));
     port.serve(routes).await;
+}
+
+/// The parts of a mount that exist before its session.
+struct Setup<'s> {
+    mons: &'s str,
+    source: &'s Path,
+    place: PathBuf,
+    options: MountOptions,
+    notes: Notes,
+    disk_cache: Option<Arc<DiskCache>>,
+}
+
+impl Setup<'_> {
+    fn builder(&self) -> ClientBuilder {
+        let builder = session_builder(self.mons, self.source, &self.place, &self.options).notes(self.notes.clone());
+        self.disk_cache.iter().fold(builder, |builder, disk| builder.content_store(Arc::clone(disk) as _))
+    }
+
+    /// Starts the caches. The kernel calls the inode `root` 1.
+    async fn into_state(self, client: Client, root: u64, facts: Facts) -> Result<Mounted, Error> {
+        let options = &self.options;
+        // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
+        let cache = CacheOptions { bytes: options.cache.bytes / 8 * 5, ..options.cache };
+        let names = NameTable::new((options.cache.bytes / 32 * 3) as usize, options.is_private);
+        let kernel = Arc::new(KernelCache::new(root, names, &self.notes));
+        let connection =
+            ReconnectingCache::start(client, self.builder(), cache, Some(Arc::clone(&kernel) as _)).await?;
+        let [max, default] =
+            REQUEST_TIMEOUT_FILES.map(|file| request_deadline(std::fs::read_to_string(file).ok().as_deref()));
+        let source = format!("{}:{}", self.mons, self.source.display());
+        let mounted = Mounted::new(self.options, source, self.place, connection, kernel, max.min(default), self.notes);
+        Ok(Mounted { disk_cache: self.disk_cache, facts, ..mounted })
+    }
 }
 
 /// Returns the settings of all sessions of a mount.
@@ -342,18 +427,17 @@ fn session_builder(mons: &str, source: &Path, place: &Path, options: &MountOptio
     options.credential.iter().fold(builder, ClientBuilder::credential)
 }
 
-/// Connects to the cluster, and finds the directory to mount. Tries again for the time `wait` if servers are away.
-async fn find_root(
-    builder: &ClientBuilder,
-    source: &Path,
+/// Finds the directory to mount.
+async fn find_root(client: &Client, source: &Path) -> Result<(Metadata, Option<pando_client::SnapshotPath>), Error> {
+    client.with_deadline(ROOT_LIMIT).find_with_place(source).await
+}
+
+/// Repeats an attempt for the time `wait`, while servers are away.
+async fn repeat_while_away<T, F: Future<Output = Result<T, Error>>>(
     wait: Duration,
-) -> Result<(Client, (Metadata, Option<pando_client::SnapshotPath>)), Error> {
+    attempt: impl Fn() -> F,
+) -> Result<T, Error> {
     let began = Instant::now();
-    let attempt = async || {
-        let client = builder.clone().connect().await?;
-        let root = client.with_deadline(ROOT_LIMIT).find_with_place(source).await?;
-        Ok::<_, Error>((client, root))
-    };
     loop {
         match attempt().await {
             Err(error) if matches!(error.reason(), Reason::Unavailable | Reason::Timeout) && began.elapsed() < wait => {
@@ -397,7 +481,9 @@ fn check_mount_point(path: &Path) -> Result<(), MountError> {
         Ok((_, found)) if found.is_dir() => Ok(()),
         Ok(_) => Err(MountError::BadMountPoint(path.to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(MountError::NoMountPoint(path.to_owned())),
-        Err(error) if error.kind() == io::ErrorKind::NotConnected => Err(MountError::Abandoned(path.to_owned())),
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotConnected | io::ErrorKind::ConnectionAborted) => {
+            Err(MountError::Abandoned(path.to_owned()))
+        }
         Err(error) => Err(MountError::Io(path.to_owned(), error)),
     }
 }

@@ -58,6 +58,17 @@ impl MountPoint {
         Self { entry: MountEntry::at(&path).ok().flatten(), path }
     }
 
+    /// Finds the file system that an earlier process has mounted on this path. It may be unmounted by now.
+    pub(crate) fn of_device(path: PathBuf, device: &str) -> Self {
+        let find = |table: Vec<(PathBuf, MountEntry)>| table.into_iter().find(|(_, entry)| entry.device == device);
+        Self { entry: MountEntry::all().ok().map(|table| find(table).unwrap_or_default().1), path }
+    }
+
+    /// Returns the minor number of the file system, or 0 without `/proc`.
+    pub(crate) fn minor_number(&self) -> u64 {
+        self.entry.as_ref().and_then(|entry| entry.device.strip_prefix("0:")?.parse().ok()).unwrap_or(0)
+    }
+
     /// Unmounts as soon as no program uses the mount. A lazy unmount would uncover the directory before that.
     pub(crate) async fn unmount_when_idle(&self) -> io::Result<()> {
         loop {

@@ -18,6 +18,8 @@ pub(crate) const RIGHT_ATTRIBUTE: &str = "pando.mount.right";
 pub(crate) const SNAPSHOT_ATTRIBUTE: &str = "system.pando.snapshot";
 /// Each inode of a mount with a disk cache has this one.
 pub(crate) const DROPPED_BYTES_ATTRIBUTE: &str = "system.pando.disk_cache_dropped_bytes";
+/// A mount has this one after a crash has lost changes (R141).
+pub(crate) const LOSS_ATTRIBUTE: &str = "system.pando.loss";
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 
 /// A mounted file system.
@@ -33,6 +35,8 @@ pub struct MountEntry {
     pub root: String,
     /// The flags of this mount, such as `ro,nosuid`. Its binds may have others.
     pub options: String,
+    /// The user who has mounted a FUSE file system.
+    pub owner: Option<u32>,
 }
 
 impl MountEntry {
@@ -74,7 +78,9 @@ impl MountEntry {
         let mut fields = file_system.split(' ');
         let kind = unescape(fields.next()?);
         let source = unescape(fields.next()?);
-        let entry = Self { device: device.to_owned(), kind, source, root: unescape(root), options: options.to_owned() };
+        let owner = fields.next()?.split(',').find_map(|option| option.strip_prefix("user_id=")?.parse().ok());
+        let entry =
+            Self { device: device.to_owned(), kind, source, root: unescape(root), options: options.to_owned(), owner };
         Some((number, unescape(point), entry))
     }
 
@@ -120,7 +126,13 @@ impl MountEntry {
     /// Returns true if the process of the FUSE mount on `dir` has ended. The call waits for no cluster.
     pub fn is_dead(dir: &Path) -> bool {
         // For this kind of name, the kernel checks no permission, and the mount asks no rank.
-        rustix::fs::getxattr(dir, "system.pando", &mut [0_u8; 0][..]) == Err(rustix::io::Errno::NOTCONN)
+        let answer = rustix::fs::getxattr(dir, "system.pando", &mut [0_u8; 0][..]);
+        matches!(answer, Err(rustix::io::Errno::NOTCONN | rustix::io::Errno::CONNABORTED))
+    }
+
+    /// Returns the explanation if a crash of the mount on `dir` has lost changes.
+    pub fn loss_by_crash(dir: &Path) -> Option<String> {
+        attribute(dir, LOSS_ATTRIBUTE)
     }
 
     /// Returns true if Pando serves the mount. Mounts of 2d855d9 have no subtype.

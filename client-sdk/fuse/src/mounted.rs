@@ -9,18 +9,24 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use fuser::{FileAttr, RequestId};
+use fuser::RequestId;
 use futures_util::future::BoxFuture;
 use lru::LruCache;
 use pando_client::{ReconnectingCache, SnapshotCache, SnapshotFile, SnapshotPath};
+use pando_notes::Notes;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::caller::Processes;
+use crate::crash::Aftermath;
+use crate::facts::Facts;
 use crate::files::{Handles, MountedFile};
 use crate::frame::MountedFrame;
+use crate::gate::Gate;
+use crate::jobs::Jobs;
 use crate::kernel_cache::KernelCache;
+use crate::last_attributes::LastAttributes;
 use crate::listing::{MountedDirectory, RecentPages};
 use crate::listing_credit::ListingCredit;
 use crate::lock_table::LockTable;
@@ -33,8 +39,6 @@ use crate::snapshot_nodes::SnapshotNodes;
 use crate::spin::Spinner;
 use crate::unopened::Unopened;
 
-/// Number of inodes whose attributes the mount keeps for the time after their removal.
-const MAX_LAST_ATTRIBUTES: NonZeroUsize = NonZeroUsize::new(8192).unwrap();
 /// Number of symlinks whose targets the mount keeps for the time after their removal.
 const MAX_LINK_TARGETS: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
 /// Number of inodes whose owner the mount remembers for callers that it cannot see.
@@ -61,6 +65,12 @@ pub struct Mounted {
     pub metrics: Option<Arc<MountMetrics>>,
     pub disk_cache: Option<Arc<pando_disk_cache::DiskCache>>,
     pub kernel: Arc<KernelCache>,
+    /// The state that a later process needs, if one can take over.
+    pub notes: Notes,
+    pub facts: Facts,
+    pub gate: Gate,
+    pub jobs: Mutex<Jobs>,
+    pub aftermath: Aftermath,
     pub files: Handles<MountedFile>,
     pub directories: Handles<MountedDirectory>,
     /// The mounted directory, if that is in a snapshot. Its inodes have their lasting numbers (R107).
@@ -84,9 +94,7 @@ pub struct Mounted {
     pub removers: Removers,
     pub recent_pages: RecentPages,
     pub listing_credit: ListingCredit,
-    /// The last attributes of inodes other than files. The kernel may use them after their removal, for example as a
-    /// working directory.
-    pub last_attributes: Mutex<LruCache<u64, FileAttr>>,
+    pub last_attributes: LastAttributes,
     /// The targets of the symlinks that were looked up last. A walk may reach a symlink just before its replacement.
     pub link_targets: Mutex<LruCache<u64, Bytes>>,
     /// The owners of inodes in the last answers to callers that the mount cannot see (R62).
@@ -114,11 +122,12 @@ impl Mounted {
         connection: ReconnectingCache,
         kernel: Arc<KernelCache>,
         deadline: Duration,
+        notes: Notes,
     ) -> Self {
         Self {
             has_acls: connection.last_cache().client().map().allows_acls(),
             metrics: options.http.as_ref().map(|_| Arc::new(MountMetrics::new())),
-            snapshot_nodes: SnapshotNodes::new((options.cache.bytes / CACHE_BYTES_PER_HANDLE) as usize),
+            snapshot_nodes: SnapshotNodes::new((options.cache.bytes / CACHE_BYTES_PER_HANDLE) as usize, notes.clone()),
             read_replies: ReadReplies::new(options.data_threads()),
             snapshot_cache: SnapshotCache::new(&connection.last_cache()),
             unopened: Unopened::new(),
@@ -134,15 +143,16 @@ impl Mounted {
             snapshot_reads: AtomicU64::new(0),
             observer: OnceLock::new(),
             frame: None,
-            snapshot_locks: SnapshotLocks::default(),
+            snapshot_locks: SnapshotLocks::new(notes.clone()),
             reconnecting: Mutex::new(LruCache::new(MAX_RETRYING_THREADS)),
             snapshot_files: Handles::default(),
             locks: LockTable::default(),
             processes: Processes::new(),
             removers: Removers::default(),
             listing_credit: ListingCredit::default(),
-            recent_pages: RecentPages::default(),
-            last_attributes: Mutex::new(LruCache::new(MAX_LAST_ATTRIBUTES)),
+            recent_pages: RecentPages::new(&notes),
+            last_attributes: LastAttributes::new(&notes),
+            jobs: Mutex::new(Jobs::new()),
             link_targets: Mutex::new(LruCache::new(MAX_LINK_TARGETS)),
             shown_owners: Mutex::new(LruCache::new(MAX_SHOWN_OWNERS)),
             retrying: Mutex::new(LruCache::new(MAX_RETRYING_THREADS)),
@@ -151,6 +161,10 @@ impl Mounted {
             runtime: Handle::current(),
             device: OnceLock::new(),
             spinner: OnceLock::new(),
+            notes,
+            facts: Facts::default(),
+            gate: Gate::default(),
+            aftermath: Aftermath::default(),
         }
     }
 

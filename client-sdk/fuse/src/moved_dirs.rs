@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use pando_notes::{Kind, Note, Notes};
 use pando_proto::MAX_PATH_BYTES;
 use pando_proto::snapshots::SHOWN_BIT;
 
@@ -18,6 +19,8 @@ const RETRY_TIME: Duration = Duration::from_secs(5);
 const MAX_MOVES: usize = 256;
 /// Stand-ins have the node ids below this count, with [`SHOWN_BIT`]. The other ids with that bit are hashes.
 const STAND_IN_IDS: u64 = 1 << 40;
+/// The word of a note that counts the lookups.
+const LOOKUPS_WORD: usize = 2;
 
 /// A name in a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +44,18 @@ struct KnownDir {
     place: Place,
     /// The lookups that the kernel has not forgotten.
     lookups: u64,
+    note: Note,
+}
+
+impl KnownDir {
+    fn new(ino: u64, place: Place, lookups: u64, notes: &Notes) -> Self {
+        Self { note: notes.add_with(Kind::Directory, &[ino, place.parent, lookups], &place.name), place, lookups }
+    }
+
+    fn set_lookups(&mut self, lookups: u64) {
+        self.lookups = lookups;
+        self.note.set(LOOKUPS_WORD, lookups);
+    }
 }
 
 /// A lookup that has found a directory under another parent. The kernel may have failed to move its name.
@@ -69,10 +84,11 @@ pub struct MovedDirs {
     by_place: HashMap<(u64, u64), u64>,
     moves: VecDeque<Move>,
     /// The directory behind each stand-in: a second node, which the kernel uses for one rename.
-    stand_ins: HashMap<u64, u64>,
+    stand_ins: HashMap<u64, (u64, Note)>,
     stand_in_count: u64,
     /// The parents of the new paths that the mount looks up now. An entry is true once a walk has reached the parent.
     walks: HashMap<u64, bool>,
+    notes: Notes,
 }
 
 /// Returns false for most node ids that belong to no stand-in.
@@ -81,6 +97,25 @@ pub fn may_be_stand_in(node: u64) -> bool {
 }
 
 impl MovedDirs {
+    pub fn new(notes: Notes) -> Self {
+        Self { notes, ..Self::default() }
+    }
+
+    /// Takes over the directories that an earlier process has given to the kernel.
+    pub fn inherit(&mut self) {
+        for found in self.notes.inherited(Kind::Directory) {
+            let [ino, parent, lookups] = found.words();
+            let place = Place { parent, name: found.bytes().into() };
+            self.by_place.insert(key_of(parent, &place.name), ino);
+            self.dirs.insert(ino, KnownDir { place, lookups, note: found.keep() });
+        }
+        for found in self.notes.inherited(Kind::StandIn) {
+            let [node, ino] = found.words();
+            self.stand_in_count = self.stand_in_count.max(node ^ SHOWN_BIT);
+            self.stand_ins.insert(node, (ino, found.keep()));
+        }
+    }
+
     fn drop_old_moves(&mut self) {
         while self.moves.front().is_some_and(|first| first.answered_at.elapsed() > RETRY_TIME) {
             self.moves.pop_front();
@@ -97,7 +132,8 @@ impl MovedDirs {
     fn set_place(&mut self, ino: u64, place: Place) {
         let Some(dir) = self.dirs.get_mut(&ino).filter(|dir| dir.place != place) else { return };
         let key = key_of(place.parent, &place.name);
-        let before = std::mem::replace(&mut dir.place, place);
+        let moved = KnownDir::new(ino, place, dir.lookups, &self.notes);
+        let before = std::mem::replace(dir, moved).place;
         self.remove_place(ino, &before);
         self.by_place.insert(key, ino);
     }
@@ -113,11 +149,11 @@ impl MovedDirs {
     /// Notes the answer to a lookup. Returns true if the kernel has the directory under another parent.
     pub fn note_lookup(&mut self, thread: u32, parent: u64, name: &[u8], ino: u64) -> bool {
         let Some(dir) = self.dirs.get_mut(&ino) else {
-            self.dirs.insert(ino, KnownDir { place: Place::new(parent, name), lookups: 1 });
+            self.dirs.insert(ino, KnownDir::new(ino, Place::new(parent, name), 1, &self.notes));
             self.by_place.insert(key_of(parent, name), ino);
             return false;
         };
-        dir.lookups += 1;
+        dir.set_lookups(dir.lookups + 1);
         if dir.place.parent != parent {
             self.add_move(thread, ino, Place::new(parent, name), None);
             return true;
@@ -131,7 +167,7 @@ impl MovedDirs {
     /// Counts a lookup of `.` or `..`.
     pub fn note_dots(&mut self, ino: u64) {
         if let Some(dir) = self.dirs.get_mut(&ino) {
-            dir.lookups += 1;
+            dir.set_lookups(dir.lookups + 1);
         }
     }
 
@@ -147,13 +183,13 @@ impl MovedDirs {
         self.add_move(thread, ino, Place::new(parent, name), Some(Cure::StandIn));
         self.stand_in_count += 1;
         let node = SHOWN_BIT | (self.stand_in_count % STAND_IN_IDS);
-        self.stand_ins.insert(node, ino);
+        self.stand_ins.insert(node, (ino, self.notes.add(Kind::StandIn, &[node, ino])));
         node
     }
 
     /// Returns the directory behind a stand-in.
     pub fn behind(&self, node: u64) -> Option<u64> {
-        self.stand_ins.get(&node).copied()
+        self.stand_ins.get(&node).map(|(ino, _)| *ino)
     }
 
     /// Returns true if a thread may repeat a lookup in this directory. Its walk then has to ask for the attributes.
@@ -249,7 +285,7 @@ impl MovedDirs {
     /// Notes that the kernel has forgotten lookups of a node. Returns true if that was a stand-in.
     pub fn forget(&mut self, node: u64, lookups: u64) -> bool {
         if let Some(dir) = self.dirs.get_mut(&node) {
-            dir.lookups = dir.lookups.saturating_sub(lookups);
+            dir.set_lookups(dir.lookups.saturating_sub(lookups));
             if dir.lookups == 0
                 && let Some(dir) = self.dirs.remove(&node)
             {

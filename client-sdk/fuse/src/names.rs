@@ -178,6 +178,7 @@ impl Call {
         if Ino(existing).is_in_snapshot() {
             return Err(Errno::EXDEV);
         }
+        self.mount.check_content(existing)?;
         let cache = self.mount.connection.cache().await;
         let created = as_user!(self, cache, Rights::Ids, |dir| dir.create_link(&name, existing))?;
         Ok(self.created(&cache, &name, created).await)
@@ -196,7 +197,10 @@ impl Call {
                 // The wait comes first, so that a request that ends early leaves no open file.
                 let entry = self.created(&cache, &name, found.clone()).await;
                 let mode = self.open_mode(found.value.ino(), flags);
-                return Ok((entry, self.opened(file, mode, mode.uses_pages.then_some(&found), found.value.len())));
+                return Ok((
+                    entry,
+                    self.opened(found.value.ino(), file, mode, mode.uses_pages.then_some(&found), found.value.len()),
+                ));
             }
         }
         Err(Errno::ESTALE)
@@ -214,7 +218,7 @@ impl Call {
         self.mount.kernel.update_pages(&cache, &found.value, None).await;
         let entry = Entry { attributes, attribute_timeout: Duration::ZERO, name_timeout: Duration::ZERO };
         let mode = self.open_mode(found.value.ino(), flags);
-        Ok((entry, self.opened(file, mode, mode.uses_pages.then_some(&found), 0)))
+        Ok((entry, self.opened(found.value.ino(), file, mode, mode.uses_pages.then_some(&found), 0)))
     }
 
     /// Opens a file that another client has created since the kernel's lookup. The kernel neither checks the permissions

@@ -11,10 +11,12 @@ use std::time::Instant;
 use fuser::FileAttr;
 use lru::LruCache;
 use pando_client::Metadata;
+use pando_notes::{Note, Notes};
 use rustc_hash::FxHashMap;
 
 use crate::shrink::Shrink;
 
+mod notes;
 mod smaller_sizes;
 
 /// A file counts as growing for so many checks of the open files after its last growth.
@@ -71,6 +73,8 @@ struct FilePages {
     rival_checks: u8,
     /// The attributes for a process of the mount that asks for the size, while a thread holds the inode in lseek(2).
     probe: Option<Box<FileAttr>>,
+    /// The note of the size, while the file is open.
+    note: Note,
 }
 
 impl FilePages {
@@ -154,12 +158,19 @@ pub struct Pages {
     direct_writes: FxHashMap<u64, usize>,
     /// The last sizes of files that have no entry.
     sizes: LruCache<u64, u64>,
+    notes: Notes,
 }
 
 impl Default for Pages {
     fn default() -> Self {
         let sizes = LruCache::new(MAX_SIZES);
-        Self { open: FxHashMap::default(), closed: BTreeMap::new(), direct_writes: FxHashMap::default(), sizes }
+        Self {
+            open: FxHashMap::default(),
+            closed: BTreeMap::new(),
+            direct_writes: FxHashMap::default(),
+            sizes,
+            notes: Notes::default(),
+        }
     }
 }
 
@@ -188,7 +199,7 @@ impl Pages {
         file.is_covered = is_covered;
         // For open files, `plan_update` decides how the kernel gets the size.
         if file.opens == 0 {
-            (file.kernel_size, file.raising_thread) = (found.len(), None);
+            file.set_kernel_size(found.len(), None);
         }
     }
 
@@ -275,7 +286,7 @@ impl Pages {
             Ordering::Equal if file.raising_thread.is_some() => PageUpdate::DropAndGrow,
             Ordering::Equal => PageUpdate::Drop,
             Ordering::Less => {
-                (file.kernel_size, file.raising_thread) = (size, None);
+                file.set_kernel_size(size, None);
                 PageUpdate::Nothing
             }
         }
@@ -307,15 +318,15 @@ impl Pages {
     /// Notes that the kernel has at least this size, or ignores other answers until it has.
     pub fn raise_size(&mut self, ino: u64, size: u64) {
         if let Some(file) = self.get(ino).filter(|file| size >= file.kernel_size) {
-            (file.kernel_size, file.raising_thread) = (size, None);
+            file.set_kernel_size(size, None);
         }
     }
 
     /// Notes the size in an answer that the kernel takes in any case.
     pub fn set_size(&mut self, ino: u64, size: u64) {
         if let Some(file) = self.get(ino) {
-            (file.kernel_size, file.raising_thread) = (size, None);
             file.shrink = None;
+            file.set_kernel_size(size, None);
         }
     }
 
@@ -348,7 +359,7 @@ impl Pages {
     /// Notes that a thread gets the reply to a direct write that ends at this offset.
     pub fn answer_direct_write(&mut self, ino: u64, end: u64, thread: u32) {
         if let Some(file) = self.get(ino).filter(|file| end > file.kernel_size) {
-            (file.kernel_size, file.raising_thread) = (end, Some(thread));
+            file.set_kernel_size(end, Some(thread));
             file.growth_checks = if file.opens > 0 { GROWTH_CHECKS } else { 0 };
         }
     }
@@ -407,6 +418,9 @@ impl Pages {
         self.observe(found, is_covered);
         let file = self.open.entry(ino).or_default();
         file.opens += 1;
+        if file.opens == 1 {
+            file.begin_note(ino, &self.notes);
+        }
         if file.opens == 1 && file.changes.0 > file.changes.1 {
             (file.is_known, file.changes.1) = (false, file.changes.0);
         }
@@ -428,6 +442,7 @@ impl Pages {
             self.open.insert(ino, file);
         } else {
             file.askers = Vec::new();
+            file.note = Note::default();
             self.closed.insert(ino, file);
         }
     }

@@ -1,5 +1,6 @@
 //! The thread that answers a large read. The kernel copies the data on that thread (R134).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::Bytes;
@@ -16,6 +17,8 @@ pub struct ReadReplies {
     last_reader: AtomicU32,
     /// The number of further replies that go to the threads.
     shared_replies: AtomicU32,
+    /// Each reply on a thread has a clone.
+    running: Arc<()>,
 }
 
 /// So many large reads of one caller in a row show a single stream.
@@ -23,7 +26,17 @@ const SINGLE_STREAM_READS: u32 = 64;
 
 impl ReadReplies {
     pub fn new(threads: usize) -> Self {
-        Self { threads: DataThreads::new(threads), last_reader: 0.into(), shared_replies: 0.into() }
+        Self {
+            threads: DataThreads::new(threads),
+            last_reader: 0.into(),
+            shared_replies: 0.into(),
+            running: Arc::default(),
+        }
+    }
+
+    /// Returns true if the kernel has all replies.
+    pub fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.running) == 1
     }
 
     /// Answers a thread that has asked for so many bytes. A single stream would only wait longer for another thread.
@@ -34,9 +47,10 @@ impl ReadReplies {
             && self.has_several_streams(reader)
             && let Some(seat) = self.threads.seat()
         {
+            let running = Arc::clone(&self.running);
             seat.runtime.clone().spawn(async move {
                 reply.data(&data);
-                drop(seat);
+                drop((seat, running));
             });
         } else {
             reply.data(&data);

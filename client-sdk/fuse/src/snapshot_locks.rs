@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use fuser::{Errno, FileHandle, LockOwner};
 use pando_client::{FileLock, LockKind};
+use pando_notes::{Kind, Note, Notes};
 use pando_rpc::waiting_for;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::Result;
 use crate::call::Call;
+use crate::lock_table::{lock_from_words, lock_to_words};
 use crate::locks::LOCK_OF_ANOTHER_OWNER;
 
 /// Time between two checks whether a waiting process has got a signal.
@@ -29,6 +31,9 @@ pub struct SnapshotLocks {
     released: Notify,
     /// The locks of fcntl(2), by inode.
     ranges: Mutex<HashMap<u64, Vec<Range>>>,
+    notes: Notes,
+    /// The note of each file with locks.
+    noted: Mutex<HashMap<u64, Note>>,
 }
 
 /// Returns the ranges after a lock or an unlock. As in Linux, the ranges of one owner merge and split.
@@ -58,15 +63,52 @@ fn ranges_after(before: &[Range], handle: FileHandle, mut wanted: FileLock) -> V
 }
 
 impl SnapshotLocks {
+    pub fn new(notes: Notes) -> Self {
+        Self { notes, ..Self::default() }
+    }
+
+    /// Takes over the locks of an earlier process.
+    pub fn inherit(&self) {
+        for found in self.notes.inherited(Kind::SnapshotLocks) {
+            let [ino] = found.words();
+            let locks =
+                found.rows::<7>().into_iter().map(|[handle, lock @ ..]| (FileHandle(handle), lock_from_words(lock)));
+            let (whole, ranges): (Vec<_>, _) = locks.partition(|(_, lock)| lock.is_flock);
+            self.held.lock().insert(ino, whole.into_iter().map(|(handle, lock)| (handle, lock.kind())).collect());
+            self.ranges.lock().insert(ino, ranges);
+            self.noted.lock().insert(ino, found.keep());
+        }
+    }
+
+    /// Notes the present locks of a file.
+    fn note(&self, ino: u64) {
+        let mut noted = self.noted.lock();
+        let mut locks = self.ranges.lock().get(&ino).cloned().unwrap_or_default();
+        for &(handle, kind) in self.held.lock().get(&ino).into_iter().flatten() {
+            locks.push((handle, FileLock { kind: kind.into(), is_flock: true, ..FileLock::default() }));
+        }
+        if locks.is_empty() {
+            noted.remove(&ino);
+            return;
+        }
+        let words = locks.into_iter().flat_map(|(handle, lock)| [handle.0].into_iter().chain(lock_to_words(lock)));
+        noted.insert(
+            ino,
+            self.notes.add_with(Kind::SnapshotLocks, &[ino], &pando_notes::table(words.map(|word| [word]))),
+        );
+    }
+
     /// Ends the locks of an open file, after its last use.
     pub fn release(&self, ino: u64, handle: FileHandle) {
         self.release_flock(ino, handle);
         self.release_ranges(ino, |(through, _)| *through == handle);
+        self.note(ino);
     }
 
     /// Ends the locks of fcntl(2) of a process that closes a descriptor.
     pub fn release_owner(&self, ino: u64, owner: LockOwner) {
         self.release_ranges(ino, |(_, held)| held.owner == owner.0);
+        self.note(ino);
     }
 
     fn release_ranges(&self, ino: u64, is_released: impl Fn(&Range) -> bool) {
@@ -133,25 +175,30 @@ impl Call {
         let locks = &self.mount.snapshot_locks;
         // fcntl(2) gives exclusive locks only to writers, so its locks never conflict here.
         if !wanted.is_flock {
-            return locks.set_range(self.ino, handle, wanted);
+            return locks.set_range(self.ino, handle, wanted).map(|()| locks.note(self.ino));
         }
         if wanted.kind() == LockKind::Unspecified {
             locks.release_flock(self.ino, handle);
+            locks.note(self.ino);
             return Ok(());
         }
+        let mut wait = None;
         loop {
             let released = locks.released.notified();
             if locks.try_lock(self.ino, handle, wanted.kind()) {
+                locks.note(self.ino);
                 return Ok(());
             }
             // As in Linux, a conversion gives up the earlier lock. So two of them do not wait for each other.
             locks.release_flock(self.ino, handle);
+            locks.note(self.ino);
             if !waits {
                 return Err(Errno::EAGAIN);
             }
             if self.is_interrupted() {
                 return Err(Errno::EINTR);
             }
+            wait.get_or_insert_with(|| self.begin_lock_wait(handle, wanted));
             let _ = waiting_for(LOCK_OF_ANOTHER_OWNER, tokio::time::timeout(SIGNAL_CHECK_INTERVAL, released)).await;
         }
     }

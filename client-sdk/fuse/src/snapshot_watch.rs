@@ -33,7 +33,10 @@ async fn watch(mount: Arc<Mounted>, top: SnapshotPath) {
     let mut client = mount.connection.last_cache().client().clone();
     loop {
         // The next session may have other rights.
-        while tokio::time::timeout(CHECK_INTERVAL, client.ended()).await.is_err() && is_readable(&client, &top).await {}
+        while !mount.lacks_opens()
+            && tokio::time::timeout(CHECK_INTERVAL, client.ended()).await.is_err()
+            && is_readable(&client, &top).await
+        {}
         mount.snapshot_cache.disable();
         mount.unopened.clear();
         invalidate_all(&mount).await;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileHandle, FopenFlags, InitFlags, OpenFlags};
 use pando_client::{Cache, Client, FileKind, Metadata, SnapshotFile, SnapshotPath};
+use pando_notes::Note;
 use pando_proto::Ino;
 use tokio::sync::Mutex;
 
@@ -31,7 +32,7 @@ const WATCHED_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 const SETUID_BIT: u16 = 0o4000;
 const SETGID_BITS: u16 = 0o2010;
 /// The requests that change something. They fail with EROFS, which is also true of the directory of a new link.
-const CHANGES: [&str; 12] = [
+pub const CHANGES: [&str; 12] = [
     "setattr",
     "mknod",
     "mkdir",
@@ -94,6 +95,7 @@ impl Mounted {
         if self.shows_one_snapshot() && self.frame.is_none() && !self.checks_readers() && self.kernel.offers(capability)
         {
             self.unopened.is_in_use.store(true, Ordering::Relaxed);
+            self.facts.set(crate::facts::Fact::LacksOpens, true);
             return Err(Errno::ENOSYS);
         }
         Ok(())
@@ -126,7 +128,11 @@ impl Call {
 
     /// Returns the path of the inode, and a client for a read that the kernel has allowed.
     pub async fn place(&self) -> Result<(SnapshotPath, Client)> {
-        let path = self.node()?.path;
+        let path = match self.node() {
+            Ok(node) => node.path,
+            // The note of a file gives no path if the kernel has dropped its directory.
+            Err(_) => Box::pin(self.find_node()).await.and_then(|()| self.node())?.path,
+        };
         self.mount.snapshot_reads.fetch_add(1, Ordering::Relaxed);
         if let Some(observer) = self.mount.observer.get().filter(|_| self.mount.processes.shows(self.pid)) {
             observer(self.pid).await;
@@ -267,7 +273,7 @@ impl Call {
             }
             parent = self.node()?.parent;
         }
-        let handle = self.mount.directories.add(Mutex::new(Listing::new(false, false, parent)));
+        let handle = self.add_directory(Listing::new(false, false, parent));
         Ok(Opened { handle, flags: FopenFlags::empty() })
     }
 
@@ -313,7 +319,7 @@ impl Call {
         if convert::executes(flags) && !self.mount.options.no_suid && self.would_gain_rights().await? {
             return Err(Errno::EACCES);
         }
-        let handle = self.mount.snapshot_files.add(parking_lot::Mutex::new(self.open_kept().await?));
+        let handle = self.mount.snapshot_files.add(self.new_handle(), self.open_kept().await?.into(), Note::default());
         Ok(Opened { handle, flags: answer })
     }
 
@@ -361,7 +367,12 @@ impl Call {
         if handle == NO_HANDLE {
             return self.open_kept().await;
         }
-        let open = self.mount.snapshot_files.get(handle).ok_or(Errno::EBADF)?;
+        let Some(open) = self.mount.snapshot_files.get(handle) else {
+            // An earlier process has answered the open.
+            let file = self.open_kept().await?;
+            self.mount.snapshot_files.add(handle, Arc::clone(&file).into(), Note::default());
+            return Ok(file);
+        };
         let present = Arc::clone(&open.lock());
         if !present.client().is_ended() {
             return Ok(present);

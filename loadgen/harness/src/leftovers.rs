@@ -207,6 +207,12 @@ pub struct Program {
     process: Process,
 }
 
+/// Returns the process that serves the mount of a `pando mount`: its child, or up to release 0.4 the process itself.
+pub fn worker_of(mount: u32) -> u32 {
+    let children = std::fs::read_to_string(format!("/proc/{mount}/task/{mount}/children")).unwrap_or_default();
+    children.split_whitespace().last().and_then(|child| child.parse().ok()).unwrap_or(mount)
+}
+
 impl Program {
     /// Starts a program. Its standard input is a pipe that ends with this process.
     pub fn start(command: &mut Command) -> io::Result<Self> {

@@ -16,14 +16,18 @@ REPEATS = 3
 MOUNT_METRICS = "127.0.0.1:7190"
 
 
+def parent_of(process: Path) -> Path:
+    return process.with_name((process / "stat").read_text().rpartition(")")[2].split()[1])
+
+
 def thread_seconds() -> dict[tuple[str, str], float]:
     """Returns the CPU time of each thread of the mounts and the daemons, by their side and the number of the thread."""
     seconds = {}
     for process in Path("/proc").glob("[0-9]*"):
         # A process or a thread may end meanwhile.
         with suppress(OSError):
-            parent = int((process / "stat").read_text().rpartition(")")[2].split()[1])
-            if parent == os.getppid() and (process / "comm").read_text() == "pando\n":
+            started = parent_of(process) if (process / "comm").read_text() == "pando-worker\n" else process
+            if parent_of(started).name == str(os.getppid()) and (started / "comm").read_text() == "pando\n":
                 side = "mount" if b"\0mount\0" in (process / "cmdline").read_bytes() else "cluster"
                 for thread in (process / "task").iterdir():
                     with suppress(OSError):

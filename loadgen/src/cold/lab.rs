@@ -168,7 +168,8 @@ impl Lab {
 impl FarMount {
     /// Returns the number of requests that the mount has read from the kernel.
     pub fn kernel_requests(&self) -> anyhow::Result<u64> {
-        for thread in fs::read_dir(format!("/proc/{}/task", self.program.process().id()))? {
+        for thread in fs::read_dir(format!("/proc/{}/task", crate::leftovers::worker_of(self.program.process().id())))?
+        {
             let thread = thread?.path();
             if fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.starts_with("fuser")) {
                 let counters = fs::read_to_string(thread.join("io"))?;

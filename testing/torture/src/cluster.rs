@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context as _;
-use loadgen_harness::leftovers::{MountPoint, Program, run_tool};
+use loadgen_harness::leftovers::{MountPoint, Program, run_tool, worker_of};
 use loadgen_harness::network;
 use loadgen_harness::runtime::Runtime;
 use loadgen_harness::tree::Tree;
@@ -261,7 +261,22 @@ impl Cluster {
     }
 
     pub fn signal_mount(&self, client: usize, signal: Signal) {
-        self.mounts[client].program.process().signal(signal);
+        if let Some(worker) =
+            rustix::process::Pid::from_raw(worker_of(self.mounts[client].program.process().id()).cast_signed())
+        {
+            let _ = rustix::process::kill_process(worker, signal);
+        }
+    }
+
+    /// Returns false for the mounts of release 0.4 and older.
+    pub fn mounts_hand_over(&self) -> bool {
+        self.mounts.iter().map(|mount| mount.program.process().id()).all(|keeper| worker_of(keeper) != keeper)
+    }
+
+    pub fn update_command(&self, client: usize) -> std::process::Command {
+        let mut command = child_command(&self.programs.mount, None);
+        command.arg("update-mount").arg(&self.mounts[client].dir);
+        command
     }
 
     /// Returns the name of a process that has ended by itself, other than `excused`.

@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::sync::mpsc::{self, RecvTimeoutError, TryRecvError};
 use std::time::Duration;
 
-use loadgen_harness::leftovers::Frozen;
+use loadgen_harness::leftovers::{Frozen, run_tool};
 use rustix::process::Signal;
 
 use super::clients::files::{self, RANKS, ROOT};
@@ -20,6 +20,8 @@ use super::schedule::Fault;
 const BUSY_THREADS_PER_CPU: usize = 3;
 /// Time for which a program appends before it is killed.
 const APPENDER_LIFETIME: Duration = Duration::from_millis(60);
+/// Time between two updates of a mount.
+const UPDATE_PAUSE: Duration = Duration::from_millis(150);
 
 /// Fault that lasts. Dropping it thaws its disk, and ends its threads.
 pub struct ActiveFault {
@@ -28,12 +30,13 @@ pub struct ActiveFault {
     filler: Option<File>,
     /// Each thread runs until its sender is dropped.
     threads: Vec<mpsc::Sender<()>>,
+    updates: Option<std::thread::JoinHandle<anyhow::Result<()>>>,
 }
 
 impl ActiveFault {
     /// Causes a fault.
     pub fn begin(fault: Fault, cluster: &mut Cluster) -> anyhow::Result<Self> {
-        let mut active = Self { fault, frozen: None, filler: None, threads: Vec::new() };
+        let mut active = Self { fault, frozen: None, filler: None, threads: Vec::new(), updates: None };
         match &active.fault {
             Fault::Kill(daemons) => cluster.kill_daemons(daemons),
             Fault::Pause(daemons) => cluster.signal_daemons(daemons, Signal::STOP),
@@ -53,6 +56,18 @@ impl ActiveFault {
             Fault::HostAway { host, .. } => cluster.signal_daemons(&cluster.daemons_of_host(*host), Signal::STOP),
             Fault::DiskReplaced(osd) => cluster.kill_daemons(&[*osd]),
             Fault::OsdAdded(_) => cluster.add_osd()?,
+            Fault::MountKilled(client) => cluster.signal_mount(*client, Signal::KILL),
+            Fault::MountUpdated(client) => {
+                let (sender, receiver) = mpsc::channel();
+                let mut command = cluster.update_command(*client);
+                active.threads.push(sender);
+                active.updates = Some(std::thread::spawn(move || {
+                    while receiver.recv_timeout(UPDATE_PAUSE) == Err(RecvTimeoutError::Timeout) {
+                        run_tool(&mut command)?;
+                    }
+                    Ok(())
+                }));
+            }
         }
         Ok(active)
     }
@@ -66,13 +81,19 @@ impl ActiveFault {
     }
 
     /// Ends the fault. Daemons that have ended are not started again.
-    pub fn end(self, cluster: &Cluster) -> anyhow::Result<()> {
+    pub fn end(mut self, cluster: &Cluster) -> anyhow::Result<()> {
         match &self.fault {
             Fault::Pause(daemons) => cluster.signal_daemons(daemons, Signal::CONT),
             Fault::PauseMount(client) => cluster.signal_mount(*client, Signal::CONT),
             Fault::CutOff(_) => cluster.sandbox.reconnect()?,
             Fault::HostAway { host, .. } => cluster.signal_daemons(&cluster.daemons_of_host(*host), Signal::CONT),
             Fault::DiskReplaced(osd) => cluster.replace_disk(*osd)?,
+            // The process of the clients is older than each crash.
+            Fault::MountKilled(client) => run_tool(cluster.update_command(*client).arg("--accept-loss"))?,
+            Fault::MountUpdated(_) => {
+                self.threads.clear();
+                self.updates.take().and_then(|thread| thread.join().ok()).transpose()?;
+            }
             Fault::Kill(_) | Fault::DiskHang(_) | Fault::DiskFull { .. } => {}
             Fault::BusyCpu | Fault::KillAppenders(_) | Fault::OsdAdded(_) => {}
         }

@@ -31,6 +31,8 @@ pub enum Impact {
     CutOff(usize),
     /// This mount does not run. The kernel may also answer from an outdated cache.
     Paused(usize),
+    /// The process of this mount has died. Its changes may fail until the loss is accepted (R141).
+    Crashed(usize),
     /// Too few daemons work. All calls wait.
     Outage,
     /// A disk is full. Calls that need space may fail with ENOSPC.
@@ -128,7 +130,7 @@ impl Monitor {
             self.impacts.remove(0);
         }
         for mount in 0..MOUNTS {
-            if impact.isolates(mount) {
+            if impact.isolates(mount) || impact == Impact::Crashed(mount) {
                 self.reported_losses.insert((mount, Errno::EIO.0), BTreeSet::new());
             } else if impact == Impact::NoSpace {
                 self.reported_losses.insert((mount, Errno::ENOSPC.0), BTreeSet::new());
@@ -197,7 +199,10 @@ impl Monitor {
                 && call.path.starts_with(&files::subtree(files::KEPT_RANK));
             was_full && (call.operation.needs_space() || stores_version)
         } else {
-            self.time_since(now, |impact| impact.isolates(client)) <= self.stall_limit
+            // An open may be one that truncates.
+            let may_change = errno == Errno::EIO && !matches!(call.operation, Operation::Read | Operation::List);
+            self.time_since(now, |impact| impact.isolates(client) || may_change && impact == Impact::Crashed(client))
+                <= self.stall_limit
         };
         if is_during_fault {
             return true;

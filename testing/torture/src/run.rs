@@ -176,7 +176,11 @@ impl<'a> Run<'a> {
     fn cause_faults(&mut self) -> Result<(), Abort> {
         let options = self.options;
         let end = options.duration;
-        for planned in Schedule::new(&options.faults, options.seed, options.osds, options.stall_limit, end) {
+        let mut kinds = options.faults.clone();
+        if !self.cluster.mounts_hand_over() {
+            kinds.retain(|kind| !matches!(kind, crate::FaultKind::MountUpdated | crate::FaultKind::MountKilled));
+        }
+        for planned in Schedule::new(&kinds, options.seed, options.osds, options.stall_limit, end) {
             let start = self.shared.now() + planned.calm;
             if start >= end {
                 break;
@@ -185,7 +189,7 @@ impl<'a> Run<'a> {
             self.use_snapshots("a new snapshot", Snapshots::make)?;
             self.use_all_features("the next generation of clones", AllFeatures::renew)?;
             self.wait_until(|run| run.shared.now() >= start)?;
-            if let Fault::CutOff(client) | Fault::PauseMount(client) = planned.fault {
+            if let Fault::CutOff(client) | Fault::PauseMount(client) | Fault::MountKilled(client) = planned.fault {
                 self.wait_for_write(client)?;
             }
             let fills_disk = matches!(planned.fault, Fault::DiskFull { .. });

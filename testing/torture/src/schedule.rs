@@ -47,6 +47,10 @@ pub enum FaultKind {
     DiskReplaced,
     /// A further OSD starts, and stays.
     OsdAdded,
+    /// `pando update-mount` replaces the process of a mount, again and again.
+    MountUpdated,
+    /// The process that serves a mount gets SIGKILL.
+    MountKilled,
 }
 
 /// Fault with its victims.
@@ -63,6 +67,8 @@ pub enum Fault {
     HostAway { host: u32, is_killed: bool },
     DiskReplaced(Daemon),
     OsdAdded(Daemon),
+    MountUpdated(usize),
+    MountKilled(usize),
 }
 
 impl Fault {
@@ -72,9 +78,10 @@ impl Fault {
             Self::Kill(daemons) | Self::Pause(daemons) if daemons.len() > 1 => Some(Impact::Outage),
             Self::PauseMount(client) => Some(Impact::Paused(*client)),
             Self::CutOff(client) => Some(Impact::CutOff(*client)),
+            Self::MountKilled(client) => Some(Impact::Crashed(*client)),
             Self::DiskFull { .. } => Some(Impact::NoSpace),
             Self::Kill(_) | Self::Pause(_) | Self::DiskHang(_) | Self::BusyCpu | Self::KillAppenders(_) => None,
-            Self::HostAway { .. } | Self::DiskReplaced(_) | Self::OsdAdded(_) => None,
+            Self::HostAway { .. } | Self::DiskReplaced(_) | Self::OsdAdded(_) | Self::MountUpdated(_) => None,
         }
     }
 }
@@ -95,6 +102,8 @@ impl fmt::Display for Fault {
                 write!(f, "host-away {host}, {}", if *is_killed { "killed" } else { "paused" })
             }
             Self::DiskReplaced(osd) => write!(f, "disk-replaced {osd}"),
+            Self::MountUpdated(client) => write!(f, "mount-updated {}", client_name(*client)),
+            Self::MountKilled(client) => write!(f, "mount-killed {}", client_name(*client)),
             Self::OsdAdded(osd) => write!(f, "osd-added {osd}"),
         }
     }
@@ -161,6 +170,8 @@ impl Schedule {
             // Mounts are chosen more often, because only they have unsent changes.
             (FaultKind::CutOff, choice @ 0..4) => Fault::CutOff(choice as usize % MOUNTS),
             (FaultKind::CutOff, choice) => Fault::CutOff(choice as usize % CLIENTS),
+            (FaultKind::MountUpdated, choice) => Fault::MountUpdated(choice as usize % MOUNTS),
+            (FaultKind::MountKilled, choice) => Fault::MountKilled(choice as usize % MOUNTS),
             (FaultKind::BusyCpu, _) => Fault::BusyCpu,
             (FaultKind::KillAppenders, _) => Fault::KillAppenders(self.random.below(MOUNTS as u64) as usize),
             (FaultKind::HostAway, choice) => {
@@ -188,6 +199,7 @@ impl Iterator for Schedule {
         let is_client_away = matches!(fault, Fault::CutOff(_) | Fault::PauseMount(_));
         let duration = match self.random.below(8) {
             0..3 => short_duration,
+            _ if matches!(fault, Fault::MountKilled(_)) => short_duration,
             3 if is_client_away && self.may_end_sessions => SESSION_ENDING_ABSENCE,
             _ => self.long_duration,
         };

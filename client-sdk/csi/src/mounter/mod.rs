@@ -1,6 +1,7 @@
-//! The parent of all mounts of a node. It runs in a pod of its own, which an update of the driver does not replace.
+//! The parent of all mounts of a node. It runs in a pod of its own, and the next one continues its mounts (R142).
 
 mod process;
+mod succession;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -18,17 +19,17 @@ use tonic::{Code, Request, Response, Status};
 
 use self::process::{End, Process};
 use crate::calls::{Locks, blocking, perform, status_of};
+use crate::depot::{Depot, Role, Staged};
 use crate::node::mounts::{self, Place};
 use crate::proto::{self, mounter_server};
 use crate::socket::Socket;
 use crate::{DRIVER_NAME, Result};
 
-/// Pause between two looks at the mount table, while a mount starts.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Time in which the process of an unmounted volume ends by itself, unless a container has a copy of the mount.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves the mounter until `stop` is ready. Then ends all mounts, and waits until their changes are durable.
+/// Serves the mounter until `stop` is ready. Then waits until all changes are durable. The mounts wait for the next
+/// mounter if another process holds them, and end otherwise.
 ///
 /// The credentials of the mounts are files in `credentials`, which should be in memory. `timeout` limits each call to the
 /// cluster while a credential is checked. Each mount gets `options`.
@@ -40,23 +41,40 @@ pub async fn run_mounter(
     credentials: PathBuf,
     options: Vec<String>,
     timeout: Duration,
+    check_options: fn(Vec<String>) -> Result<(), String>,
     stop: impl Future<Output = ()>,
 ) -> io::Result<()> {
     let explain = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", credentials.display()));
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&credentials).map_err(explain)?;
+    let depot = Depot::open(socket, Role::Mounter)?;
+    let rehearse = async |staged: &Staged| succession::rehearse(staged, &credentials, check_options, timeout).await;
+    let mut stop = std::pin::pin!(stop);
+    tokio::select! {
+        waited = succession::await_turn(socket, &depot, rehearse) => waited?,
+        () = &mut stop => return Ok(()),
+    }
+    let socket = Socket::bind(socket)?;
     // kubelet stages the volumes of a driver in `plugins/kubernetes.io/csi/DRIVER/HASH/globalmount`.
-    mounts::detach_dead(|point| point.ends_with("globalmount") && point.iter().any(|name| name == DRIVER_NAME));
+    let is_staged = |point: &Path| point.ends_with("globalmount") && point.iter().any(|name| name == DRIVER_NAME);
+    // A look at a mount that waits for this mounter would wait too. The depot may not know each of them yet.
+    let kept: Vec<String> = depot.mounts().into_iter().map(|(staged, _)| staged.device).collect();
+    let detach = move || mounts::detach_dead(|point, device| is_staged(point) && kept.iter().all(|it| it != device));
+    let _ = tokio::time::timeout(END_TIMEOUT, tokio::task::spawn_blocking(detach)).await;
     let state = Arc::new(State {
         credentials,
         options,
         timeout,
+        depot,
         locks: Locks::default(),
         processes: Mutex::default(),
         is_stopping: false.into(),
     });
     let routes = Routes::new(mounter_server::MounterServer::new(Mounter(Arc::clone(&state))));
     let ended = tokio::select! {
-        ended = Socket::bind(socket)?.serve(routes) => ended,
+        // The first call finds a process for each mount.
+        biased;
+        () = state.continue_mounts() => Ok(()),
+        ended = socket.serve(routes) => ended,
         () = stop => Ok(()),
     };
     let processes = {
@@ -64,7 +82,10 @@ pub async fn run_mounter(
         state.is_stopping.store(true, Ordering::Relaxed);
         std::mem::take(&mut *processes)
     };
-    processes.values().for_each(Process::terminate);
+    let has_other_holder = !state.depot.exchange().await.is_empty();
+    for (dir, process) in &processes {
+        if has_other_holder && state.depot.find(dir).is_some() { process.park() } else { process.terminate() }
+    }
     for process in processes.values() {
         process.ended().await;
     }
@@ -80,6 +101,7 @@ struct State {
     /// Set under the lock of `processes`. No mount starts from then on, because nobody would end it in order.
     is_stopping: AtomicBool,
     locks: Locks,
+    depot: Arc<Depot>,
     /// The processes by their directories.
     processes: Mutex<BTreeMap<String, Process>>,
 }
@@ -119,39 +141,50 @@ impl State {
         let ino = self.accept_credential(&request).await?;
         if matches!(mounts::look(dir, &request.source).await?, Place::Living { .. }) {
             let is_outdated = self.processes.lock().get(&request.dir).is_some_and(|process| process.ino != ino);
+            if let Some((staged, kept)) = self.depot.find(&request.dir) {
+                self.share(staged, kept).await;
+            }
             return Ok(proto::StartResponse { is_outdated });
         }
         detach_if_dead(&request.dir).await?;
         self.end_process(&request.dir).await;
-        let process = self.spawn(&request, ino, Some(credential.as_path()).filter(|path| path.exists()))?;
-        while !matches!(mounts::look(dir, &request.source).await?, Place::Living { .. }) {
-            if let Ok(end) = tokio::time::timeout(POLL_INTERVAL, process.ended()).await {
-                self.processes.lock().remove(&request.dir);
-                if !was_staged {
-                    self.remove_credential(&request.dir);
-                }
-                return Err(end.status());
+        let staged = Staged::new(request, ino);
+        let process = self.spawn(&staged)?;
+        process.begin(None).await;
+        let Some((kept, device)) = process.mounted().await else {
+            let end = process.ended().await;
+            self.processes.lock().remove(&staged.dir);
+            if !was_staged {
+                self.remove_credential(&staged.dir);
             }
-        }
-        let state = Arc::clone(&self);
-        tokio::spawn(async move {
-            process.ended().await;
-            let _lock = loop {
-                if let Ok(lock) = state.locks.lock(&request.dir).await {
-                    break lock;
-                }
-            };
-            detach_if_dead(&request.dir).await
-        });
+            return Err(end.status());
+        };
+        self.detach_after(process, staged.dir.clone());
+        self.share(Staged { device, ..staged }, kept.into()).await;
         Ok(proto::StartResponse::default())
     }
 
-    fn spawn(&self, request: &proto::StartRequest, ino: u64, credential: Option<&Path>) -> Result<Process> {
+    /// Unmounts a directory when its process has ended, unless another one continues the mount.
+    fn detach_after(self: &Arc<Self>, process: Process, dir: String) {
+        let state = Arc::clone(self);
+        tokio::spawn(async move {
+            process.ended().await;
+            let _lock = loop {
+                if let Ok(lock) = state.locks.lock(&dir).await {
+                    break lock;
+                }
+            };
+            if state.is_stopping.load(Ordering::Relaxed) { Ok(()) } else { detach_if_dead(&dir).await }
+        });
+    }
+
+    fn spawn(&self, request: &Staged) -> Result<Process> {
+        let credential = Some(self.credential_of(&request.dir)).filter(|path| path.exists());
         let mut processes = self.processes.lock();
         if self.is_stopping.load(Ordering::Relaxed) {
             return Err(Status::unavailable("the mounter is stopping: the next one mounts the volume"));
         }
-        let process = Process::spawn(request, &self.options, ino, credential)
+        let process = Process::spawn(request, &self.options, credential.as_deref())
             .map_err(|error| Status::internal(format!("cannot start `pando mount`: {error}")))?;
         processes.insert(request.dir.clone(), process.clone());
         Ok(process)
@@ -164,6 +197,9 @@ impl State {
             process.terminate();
         }
         let end = process.ended().await;
+        if let Some((_, kept)) = self.depot.find(dir) {
+            kept.give_up();
+        }
         self.processes.lock().remove(dir);
         Some(end)
     }
@@ -193,7 +229,7 @@ async fn detach_if_dead(dir: &str) -> Result<()> {
         // The table has the path without symlinks. Only its last name can be on the dead mount.
         let real = dir.parent().and_then(|parent| parent.canonicalize().ok()).zip(dir.file_name());
         let real = real.map_or(dir.clone(), |(parent, name)| parent.join(name));
-        mounts::detach_dead(|point| point == real);
+        mounts::detach_dead(|point, _| point == real);
         Ok(())
     })
     .await

@@ -4,13 +4,18 @@ use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
+use pando_fuse::{KeptMount, Link};
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tokio::sync::watch;
 use tonic::{Code, Status};
 
-use crate::proto;
+use crate::depot::Staged;
+
+/// Longest wait for the end of the log. A killed worker may keep the pipe open until the next one serves (R141).
+const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One `pando mount`.
 #[derive(Clone)]
@@ -18,16 +23,13 @@ pub struct Process {
     /// The inode number that the volume had at the start.
     pub ino: u64,
     child: Arc<Mutex<Child>>,
+    link: Arc<Link>,
     end: watch::Receiver<Option<End>>,
 }
 
 impl Process {
-    pub fn spawn(
-        request: &proto::StartRequest,
-        own_options: &[String],
-        ino: u64,
-        credential: Option<&Path>,
-    ) -> io::Result<Self> {
+    /// Starts the process, which then waits for [`begin`](Self::begin).
+    pub fn spawn(request: &Staged, own_options: &[String], credential: Option<&Path>) -> io::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["--json", "--mons", &request.mons]).env_remove("PANDO_CREDENTIAL");
         if let Some(path) = credential {
@@ -35,6 +37,7 @@ impl Process {
         }
         command.args([
             "mount",
+            "--supervised",
             // The node driver does not name this option, because the mounter may be older than it.
             "--options=df_shared",
             &format!("--options={}", [&request.options[..], own_options].concat().join(",")),
@@ -42,8 +45,11 @@ impl Process {
             &request.source,
             &request.dir,
         ]);
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+        let (link, input) = Link::pair()?;
+        let mut child = command.stdin(input).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
         let log = child.stderr.take().ok_or_else(|| io::Error::other("the mount has no log"))?;
+        let pid = Pid::from_child(&child);
+        let (log_ended, last_line) = std::sync::mpsc::channel();
         let child = Arc::new(Mutex::new(child));
         let (sender, end) = watch::channel(None);
         let reaped = Arc::clone(&child);
@@ -54,13 +60,46 @@ impl Process {
                 last = String::from_utf8_lossy(&line).into_owned();
                 let _ = writeln!(io::stderr(), "{volume}: {last}");
             }
+            let _ = log_ended.send(last);
+        })?;
+        let volume = request.source.clone();
+        std::thread::Builder::new().name("mount-end".to_owned()).spawn(move || {
+            // This wait needs no lock, and leaves the id to the process.
+            let _ =
+                rustix::io::retry_on_intr(|| waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT));
+            let last = last_line.recv_timeout(LOG_TIMEOUT).unwrap_or_default();
             let status = reaped.lock().wait().unwrap_or_default();
             if !status.success() {
                 tracing::warn!(volume, %status, "the process of a mount has ended");
             }
-            sender.send_replace(Some(End { has_failed: status.code().is_some_and(|code| code != 0), line: last }));
+            sender.send_replace(Some(End {
+                is_killed: status.code().is_none(),
+                has_failed: status.code().is_some_and(|code| code != 0),
+                line: last,
+            }));
         })?;
-        Ok(Self { ino, child, end })
+        Ok(Self { ino: request.ino, child, link: link.into(), end })
+    }
+
+    /// Lets the process continue a mount, or else make a new one.
+    pub async fn begin(&self, kept: Option<&KeptMount>) {
+        let _ = self.link.send(&(), &Vec::from_iter(kept.into_iter().flat_map(KeptMount::files))).await;
+    }
+
+    /// Waits until a new mount serves, and returns it with its device number. Returns `None` if the process ends instead.
+    pub async fn mounted(&self) -> Option<(KeptMount, String)> {
+        let (device, files) = self.link.receive().await.ok()?;
+        Some((KeptMount::from_files(files)?, device))
+    }
+
+    /// Asks the process to store its changes, and to leave the mount to the next mounter.
+    pub fn park(&self) {
+        self.link.close();
+    }
+
+    /// Returns the end, if the process has ended.
+    pub fn end(&self) -> Option<End> {
+        self.end.borrow().clone()
     }
 
     /// Waits for the end.
@@ -83,6 +122,7 @@ impl Process {
 pub struct End {
     /// The process has reported an error. That is false if a signal has killed it.
     pub has_failed: bool,
+    pub is_killed: bool,
     /// The last line of its log. `pando --json` prints its error there.
     line: String,
 }

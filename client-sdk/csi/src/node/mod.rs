@@ -1,6 +1,6 @@
 //! The calls of kubelet. Staging mounts a volume once on a node, and publishing binds that mount into a pod.
 //!
-//! The node driver keeps no state, and no mount depends on it. So it can be killed or updated at any time.
+//! No mount depends on the node driver while the mounter runs. Between two mounters, its depot keeps them alive (R142).
 
 pub(crate) mod mounts;
 
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
 use tonic::service::Routes;
@@ -18,6 +18,7 @@ use tonic::{Code, Request, Response, Status};
 use self::mounts::Place;
 use crate::Result;
 use crate::calls::{Locks, blocking, perform};
+use crate::depot::{Depot, Role};
 use crate::identity::{Identity, Registration};
 use crate::proto::mounter_client::MounterClient;
 use crate::proto::node_service_capability::{Rpc, Type, rpc};
@@ -28,6 +29,9 @@ use crate::socket::Socket;
 
 /// Longest wait for the usage of a volume.
 const STATS_TIMEOUT: Duration = Duration::from_secs(20);
+/// Longest time for which mounts wait for a mounter. kubelet pauses up to 5 minutes before it starts a container again.
+const MOUNTER_TIMEOUT: Duration = Duration::from_secs(600);
+const MOUNTER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Settings of the node driver.
 pub struct NodeOptions {
@@ -48,10 +52,13 @@ pub struct NodeOptions {
 /// # Errors
 /// A socket cannot be opened, or kubelet refuses the driver.
 pub async fn run_node(options: NodeOptions) -> io::Result<()> {
+    let depot = Depot::open(&options.mounter, Role::NodeDriver)?;
+    depot.exchange().await;
     let socket = Socket::bind(&options.socket)?;
     let registration = options.registration.as_deref().map(Socket::bind).transpose()?;
     let endpoint = std::path::absolute(&options.socket)?.to_string_lossy().into_owned();
-    let node = Node(Arc::new(State { options, locks: Locks::default() }));
+    let node = Node(Arc::new(State { options, depot, locks: Locks::default() }));
+    tokio::spawn(Arc::clone(&node.0).watch_mounter());
     let routes =
         Routes::new(identity_server::IdentityServer::new(Identity)).add_service(node_server::NodeServer::new(node));
     let Some(registration) = registration else { return socket.serve(routes).await };
@@ -70,6 +77,7 @@ struct Node(Arc<State>);
 struct State {
     options: NodeOptions,
     locks: Locks,
+    depot: Arc<Depot>,
 }
 
 impl State {
@@ -78,6 +86,32 @@ impl State {
         let connecting = async { Endpoint::from_shared(format!("unix:{socket}"))?.connect().await };
         let away = |_| Status::unavailable(format!("no mounter answers at {socket}: look at its pod on this node"));
         connecting.await.map(MounterClient::new).map_err(away)
+    }
+
+    /// Ends the mounts if no mounter comes. Their calls would wait for ever.
+    async fn watch_mounter(self: Arc<Self>) {
+        let mut seen_at = Instant::now();
+        loop {
+            tokio::time::sleep(MOUNTER_CHECK_INTERVAL).await;
+            // The exchange also makes up for one that has failed.
+            if self.depot.exchange().await.contains(&Role::Mounter) {
+                seen_at = Instant::now();
+            } else if seen_at.elapsed() > MOUNTER_TIMEOUT {
+                for (staged, kept) in self.depot.mounts() {
+                    tracing::error!(
+                        volume = staged.source,
+                        "no mounter has continued this mount: delete the pods that use it"
+                    );
+                    kept.give_up();
+                }
+            }
+        }
+    }
+
+    /// Fails if a look at the mount of a volume would wait for the next mounter.
+    async fn check_served(&self, volume: &str) -> Result<()> {
+        let is_kept = self.depot.mounts().iter().any(|(staged, _)| staged.source == volume);
+        if is_kept { self.mounter().await.map(drop) } else { Ok(()) }
     }
 
     /// Has the mounter start a mount, or give a living one the credential.
@@ -114,6 +148,7 @@ impl State {
     async fn unstage(&self, request: proto::NodeUnstageVolumeRequest) -> Result<proto::NodeUnstageVolumeResponse> {
         let volume = required("volume_id", &request.volume_id)?.to_owned();
         let staged = local_path("staging_target_path", &request.staging_target_path)?;
+        self.check_served(&volume).await?;
         let _lock = self.locks.lock(&volume).await?;
         let unmounted = blocking(move || mounts::unstage(&volume, &staged)).await;
         if unmounted.as_ref().is_err_and(|status| status.code() != Code::DataLoss) {
@@ -136,6 +171,7 @@ impl State {
         }
         let staged = local_path("staging_target_path", &request.staging_target_path)?;
         check_volume_id(&volume)?;
+        self.check_served(&volume).await?;
         let _lock = self.locks.lock(&volume).await?;
         // kubelet does not stage a volume again whose mount has died. So each new pod brings it back.
         if matches!(mounts::look(&staged, &volume).await?, Place::Missing | Place::Foreign) {
@@ -158,12 +194,16 @@ impl State {
     ) -> Result<proto::NodeUnpublishVolumeResponse> {
         let volume = required("volume_id", &request.volume_id)?.to_owned();
         let target = local_path("target_path", &request.target_path)?;
+        self.check_served(&volume).await?;
         let _lock = self.locks.lock(&volume).await?;
         blocking(move || mounts::unpublish(&volume, &target)).await?;
         Ok(proto::NodeUnpublishVolumeResponse {})
     }
 
     async fn stats(&self, volume: String, path: PathBuf) -> Result<proto::NodeGetVolumeStatsResponse> {
+        if let Err(status) = self.check_served(&volume).await {
+            return Ok(abnormal(status.message().to_owned()));
+        }
         // The thread holds the lock, so the calls for a volume whose cluster is away do not pile up.
         let lock = self.locks.lock(&format!("the usage of {volume}")).await?;
         blocking(move || {

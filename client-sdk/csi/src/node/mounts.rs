@@ -66,11 +66,11 @@ pub fn detach(path: &Path) -> Result<()> {
     unmount(path, UnmountFlags::DETACH).map_err(|error| failed("unmount", path, error))
 }
 
-/// Unmounts the dead mounts among those that `is_staged` chooses. After its restart, kubelet stages each volume again. It
-/// fails on a dead mount before it calls the driver, but not on a bare directory.
-pub fn detach_dead(is_staged: impl Fn(&Path) -> bool) {
+/// Unmounts the dead mounts among those that `is_staged` chooses by their place and their device number. After its
+/// restart, kubelet stages each volume again. It fails on a dead mount before it calls the driver, but not on a bare directory.
+pub fn detach_dead(is_staged: impl Fn(&Path, &str) -> bool) {
     for (point, entry) in MountEntry::all().unwrap_or_default() {
-        if entry.is_pando() && is_staged(&point) && MountEntry::is_dead(&point) {
+        if entry.is_pando() && is_staged(&point, &entry.device) && MountEntry::is_dead(&point) {
             let _ = detach(&point);
         }
     }

@@ -8,6 +8,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use fuser::InitFlags;
@@ -55,7 +56,8 @@ impl KernelCache {
     pub fn keep_name(&self, cache: &Cache, dir: u64, name: &[u8], found: Covered<Option<u64>>) -> Duration {
         let names = &mut self.tables.lock().names;
         // Other kernels can only remove a name, which also detaches the file systems that are mounted there.
-        if !self.offers(InitFlags::FUSE_HAS_EXPIRE_ONLY) || !names.accepts(dir) || !cache.still_covers(found.coverage) {
+        let may_keep = self.offers(InitFlags::FUSE_HAS_EXPIRE_ONLY) && self.may_keep.load(Ordering::Relaxed);
+        if !may_keep || !names.accepts(dir) || !cache.still_covers(found.coverage) {
             return Duration::ZERO;
         }
         let timeout = names.timeout(dir);

@@ -157,7 +157,7 @@ impl Pages {
             return false;
         }
         shrink.old_size = end;
-        file.kernel_size = file.kernel_size.min(end);
+        file.set_kernel_size(file.kernel_size.min(end), file.raising_thread);
         true
     }
 

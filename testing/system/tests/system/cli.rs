@@ -19,6 +19,7 @@ mod mount_caches;
 mod mount_datasets;
 mod mount_disk_cache;
 mod mount_habits;
+mod mount_hand_over;
 mod mount_paths;
 mod mount_points;
 mod mount_races;

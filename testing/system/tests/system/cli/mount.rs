@@ -8,10 +8,11 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
+use loadgen::leftovers::worker_of;
 use pando_local_cluster::process::{Daemons, Process, program};
 use pando_test_support::ports::reserve_port;
 use pando_test_support::wait::{DEADLINE, wait_until};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cli::{failure, http_get, objects, pando, stdout};
 
@@ -41,7 +42,7 @@ impl Mounted {
 
     /// Returns the memory of the process without the pages of its program, in MiB.
     fn own_memory(&self) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.process.id())).unwrap();
+        let status = fs::read_to_string(format!("/proc/{}/status", worker_of(self.process.id()))).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
         line.trim_end_matches("kB").trim().parse::<u64>().unwrap() / 1024
     }
@@ -148,7 +149,8 @@ fn r42_a_mount_that_was_stopped_reports_its_lost_changes_and_continues() {
     // Another process has the file open, because a child of this one would close it, and wait for the stopped mount.
     let script = r#"exec 3>"$0/file"; printf synced >&3; sync "$0/file"; printf lost >&3; kill -STOP "$1"; echo stopped; read _"#;
     let mut shell = Command::new("bash");
-    shell.args(["-c", script]).arg(&mount.dir).arg(mount.process.id().to_string());
+    let worker = worker_of(mount.process.id());
+    shell.args(["-c", script]).arg(&mount.dir).arg(worker.to_string());
     let mut _writer = None;
     // On a busy machine, the mount may send the change before it is stopped.
     wait_until("a change is unsent when its mount stops", || {
@@ -156,7 +158,7 @@ fn r42_a_mount_that_was_stopped_reports_its_lost_changes_and_continues() {
         let writer = _writer.insert(Process::spawn(&mut shell).unwrap());
         writer.wait_for_line(DEADLINE, |_| Some(())).unwrap();
         let stored = pando(&mons, &["cat", "/file"]);
-        mount.process.signal(Signal::CONT);
+        kill_process(Pid::from_raw(worker.cast_signed()).unwrap(), Signal::CONT).unwrap();
         stdout(&stored) == "synced"
     });
     let file = File::open(mount.dir.join("file")).unwrap();

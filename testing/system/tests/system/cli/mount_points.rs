@@ -39,7 +39,7 @@ fn a_guard_keeps_the_bare_directory_immutable_and_only_a_dead_mount_is_removed()
 
         pando mount -o guard / disk/a & mount=$!
         wait_for mountpoint -q disk/a
-        kill -STOP $mount; pando umount --if-dead disk/a; kill -CONT $mount
+        pkill -STOP -P $mount; pando umount --if-dead disk/a; pkill -CONT -P $mount
         pando umount --if-dead disk/a; touch disk/a/file
         kill -KILL $mount; fails wait $mount
         fails touch disk/a/dead

@@ -3,6 +3,7 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
+use loadgen::leftovers::worker_of;
 use pando_csi::proto;
 use pando_csi::proto::node_client::NodeClient;
 use pando_csi::proto::registration_client::RegistrationClient;
@@ -127,6 +128,18 @@ impl Node {
         children.collect::<String>().split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
     }
 
+    /// Returns the process that serves the first mount.
+    fn worker(&self) -> Pid {
+        Pid::from_raw(worker_of(self.mounts()[0].as_raw_pid().cast_unsigned()).cast_signed()).unwrap()
+    }
+
+    /// Ends the mounter and its children at once, as the end of their container does.
+    fn kill_mounter(&mut self) {
+        self.mounter.signal(Signal::STOP);
+        self.kill_mounts();
+        self.mounter.kill();
+    }
+
     fn kill_mounts(&self) {
         for pid in self.mounts() {
             let _ = kill_process(pid, Signal::KILL);
@@ -137,8 +150,9 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if !self.mounter.has_ended() {
-            self.kill_mounts();
+            self.kill_mounter();
         }
+        self.driver.kill();
         let pods = fs::read_dir(self.site.path("pods")).unwrap().map(|entry| entry.unwrap().path());
         for path in pods.chain([self.site.path("staged")]) {
             let _ = unmount(&path, UnmountFlags::DETACH);
@@ -208,7 +222,17 @@ async fn the_end_of_a_pod_waits_for_its_data_and_a_dead_mount_is_never_the_disk(
         fs::write(writer.join(number.to_string()), "written").unwrap();
     }
     node.unpublish("writer").await.unwrap();
-    node.kill_mounts();
+    // A mount ends when its process dies again and again.
+    wait_until("the keeper gives up", || {
+        for keeper in node.mounts().into_iter().map(|pid| pid.as_raw_pid().cast_unsigned()) {
+            if let worker = worker_of(keeper)
+                && worker != keeper
+            {
+                let _ = kill_process(Pid::from_raw(worker.cast_signed()).unwrap(), Signal::USR1);
+            }
+        }
+        node.mounts().is_empty()
+    });
     wait_until("the mount is dead", || MountEntry::is_dead(&old));
     wait_until("kubelet could stage again", || MountEntry::at(&node.site.path("staged")).unwrap().is_none());
     assert_eq!(errno(fs::write(old.join("new"), "")), Some(Errno::NOTCONN));
@@ -222,7 +246,9 @@ async fn the_end_of_a_pod_waits_for_its_data_and_a_dead_mount_is_never_the_disk(
     assert!(MountEntry::is_dead(&old));
 
     fs::write(node.pod("new").join("last"), "unsynced").unwrap();
+    node.driver.kill();
     assert!(node.mounter.end_by(Signal::TERM, DEADLINE).unwrap().success());
+    node.driver = start_driver(&node.site);
     assert_eq!(errno(fs::write(node.pod("new").join("new"), "")), Some(Errno::NOTCONN));
     assert_eq!(node.site.admin(&["cat", "/volumes/a/last"]), "unsynced");
     assert_refused(node.publish(node.publishing("late")).await, Code::Unavailable, "no mounter answers");
@@ -232,6 +258,61 @@ async fn the_end_of_a_pod_waits_for_its_data_and_a_dead_mount_is_never_the_disk(
     }
     node.unstage().await.unwrap();
     assert!(is_empty(&node.site.path("pods")) && is_empty(&node.site.path("staged")));
+}
+
+#[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
+async fn r142_a_pod_goes_on_under_the_next_mounter() {
+    let Some(mut node) = Node::start(100 * MIB).await else { return };
+    let pod = node.run_pod("one").await;
+    // Another process has the file open, because a child of this one would close it, and wait for the mount.
+    let script = r#"cd "$0"; exec 3>lines; while read -r line; do eval "$line"; echo "$?"; done"#;
+    let mut shell = std::process::Command::new("bash");
+    let (_shell, mut input, output) =
+        loadgen::leftovers::Program::start_with_pipes(shell.args(["-c", script]).arg(&pod)).unwrap();
+    let mut answers = std::io::BufRead::lines(std::io::BufReader::new(output));
+    let mut run = |line: &str| {
+        writeln!(input, "{line}").unwrap();
+        assert_eq!(answers.next().unwrap().unwrap(), "0", "{line}");
+    };
+    run("echo 1 >&3");
+
+    // An upgrade starts the next mounter first, and may replace the driver at the same time.
+    node.driver.kill();
+    run("(until [ -e stop ]; do echo busy >>busy || exit; sleep 0.01; done) &");
+    for round in 1..=2 {
+        let next = start_mounter(&node.site);
+        let log = node.site.path("log");
+        wait_until("it has its copies", || {
+            fs::read_to_string(&log).unwrap().matches("takes over at its end").count() == round
+        });
+        assert!(std::mem::replace(&mut node.mounter, next).end_by(Signal::TERM, DEADLINE).unwrap().success());
+        run("echo more >more");
+    }
+    run("touch stop && wait $!");
+    run("echo 2 >&3");
+
+    // The pod of the mounter is deleted, with its credentials.
+    node.driver = start_driver(&node.site);
+    assert!(node.mounter.end_by(Signal::TERM, DEADLINE).unwrap().success());
+    fs::remove_dir_all(node.site.path("secrets")).unwrap();
+    assert_refused(node.publish(node.publishing("two")).await, Code::Unavailable, "no mounter answers");
+    node.mounter = start_mounter(&node.site);
+    run("echo 3 >&3 && sync .");
+
+    node.kill_mounter();
+    node.mounter = start_mounter(&node.site);
+    run("echo 4 >&3 && sync .");
+    let keepers = node.mounts();
+    node.kill_mounts();
+    wait_until("the keeper is replaced", || node.mounts() != keepers);
+    run("echo 5 >&3 && cd / && exec 3>&-");
+    assert_eq!(fs::read(node.run_pod("two").await.join("lines")).unwrap(), b"1\n2\n3\n4\n5\n");
+    for pod in ["one", "two"] {
+        node.unpublish(pod).await.unwrap();
+    }
+    node.unstage().await.unwrap();
+    assert!(node.mounts().is_empty());
 }
 
 #[tokio::test]
@@ -318,7 +399,7 @@ async fn a_snapshot_is_a_read_only_volume_with_any_access_mode() {
 async fn a_revocation_refuses_new_pods_and_its_loss_is_reported() {
     let Some(node) = Node::start(100 * MIB).await else { return };
     let pod = node.run_pod("one").await;
-    let mount = node.mounts()[0];
+    let mount = node.worker();
     // The mount keeps these bytes in its memory for a moment, and cannot send them while it is stopped. No file may stay
     // open on it: each new process would wait when it closes its copy of the descriptor.
     fs::write(pod.join("f"), "unsent").unwrap();
@@ -344,7 +425,7 @@ async fn a_stopping_mounter_starts_no_further_mount() {
     let late = node.pod("late");
     fs::create_dir(&late).unwrap();
     // The paused mount keeps the mounter from ending. The paused cluster holds the next stage in its check of access.
-    let mount = node.mounts()[0];
+    let mount = node.worker();
     kill_process(mount, Signal::STOP).unwrap();
     node.site.up.process.signal(Signal::STOP);
     let staging = proto::NodeStageVolumeRequest { staging_target_path: node.text("pods/late"), ..node.staging() };
@@ -365,7 +446,9 @@ async fn a_stopping_mounter_starts_no_further_mount() {
 fn the_authority_that_kubelet_sends_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let registration = dir.path().join("register.sock");
-    let flags = ["--node-id", "n1", "--mounter", "none", "--register", registration.to_str().unwrap()];
+    let mounter = dir.path().join("none");
+    let flags =
+        ["--node-id", "n1", "--mounter", mounter.to_str().unwrap(), "--register", registration.to_str().unwrap()];
     let _driver = start_part(dir.path(), "127.0.0.1:1", "node", &flags);
     wait_until("it listens", || registration.exists());
     let mut command = std::process::Command::new("grpcurl");

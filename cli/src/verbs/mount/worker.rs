@@ -1,0 +1,199 @@
+//! The process that serves a mount, by the orders of its keeper (R140).
+
+use std::io;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::PathBuf;
+
+use pando_fuse::{Handshake, KeptMount, Link, Mount, MountError, MountOptions, TakeOver};
+use rustix::process::Signal;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::messages::{Order, Report, VERSION};
+use crate::args::MountArgs;
+use crate::failure::Failure;
+use crate::interrupts::Interrupts;
+use crate::session::Session;
+
+/// The exit code after a panic.
+pub const PANIC_CODE: i32 = 101;
+
+/// The arguments of a mount, with the options that its keeper has sent.
+struct Wanted {
+    args: MountArgs,
+    mons: String,
+    source: PathBuf,
+    options: MountOptions,
+}
+
+impl Wanted {
+    fn new(session: &Session, args: &MountArgs, options: Vec<String>) -> Result<Self, String> {
+        let args = MountArgs { options, ..args.clone() };
+        let (mons, source) = super::mons_and_path(session, &args)?;
+        let mut options = args.mount_options()?;
+        options.credential = options.credential.or_else(|| session.credential.clone());
+        // The helper of mount(8) sets this flag. libmount finds the options `_netdev` and `x-*` of a mount only under the
+        // source that was typed, and systemd orders the unmount by them.
+        if args.if_not_mounted {
+            options.shown_source = args.source.to_str().map(str::to_owned);
+        }
+        Ok(Self { args, mons, source, options })
+    }
+}
+
+fn without_keeper(error: io::Error) -> Failure {
+    Failure::local("the keeper of the mount", &error)
+}
+
+pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
+    let link = Link::of_standard_input().map_err(without_keeper)?;
+    // If the keeper has died before this call, the first message fails.
+    let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
+    let _ = rustix::thread::set_name(c"pando-worker");
+    // The signals of a terminal reach the keeper too, and it decides.
+    let _ignored = Interrupts::watch()?;
+    let stat = std::fs::File::open("/proc/self/stat");
+    let files = Vec::from_iter(stat.iter().map(|file| file.as_fd()));
+    link.send(&Report::Started { version: VERSION.to_owned() }, &files).await.map_err(without_keeper)?;
+
+    let first = link.receive().await.map_err(without_keeper)?;
+    let is_new = matches!(first.0, Order::Mount { .. });
+    let (mount, args) = match first {
+        (Order::Mount { options }, _) => {
+            let wanted = Wanted::new(session, &args, options).map_err(Failure::Usage)?;
+            (mount(&link, &wanted).await?, wanted.args)
+        }
+        first => match succeed(session, &args, &link, first).await {
+            Ok(continued) => continued,
+            Err(reason) => exit_with(&link, Report::Refused(reason), 1).await,
+        },
+    };
+    // Unwinding would drop the notes of a state that nobody can trust. The next worker continues from them instead.
+    let log_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        log_panic(panic);
+        std::process::exit(PANIC_CODE);
+    }));
+    // A quick unmount may have ended the mount already. A keeper that closed a second copy would lose its claim.
+    let (kept, device) = mount.keep().ok().filter(|_| is_new).unzip();
+    let files = Vec::from_iter(kept.iter().flat_map(KeptMount::files));
+    link.send(&Report::Serving { device: device.unwrap_or_default() }, &files).await.map_err(without_keeper)?;
+    drop(kept);
+    let ended = serve(mount, &link).await;
+    ended.map_err(|error| super::final_failure(&args, &error))
+}
+
+/// Ends the process at once, so that no task closes the session.
+async fn exit_with(link: &Link, report: Report, code: i32) -> ! {
+    let _ = link.send(&report, &[]).await;
+    std::process::exit(code)
+}
+
+async fn mount(link: &Link, Wanted { args, mons, source, options }: &Wanted) -> Result<Mount, Failure> {
+    let log_file = super::open_log_file(args)?;
+    let mount = tokio::select! {
+        mount = Mount::start_lasting(mons, source, &args.dir, options) => mount.map_err(|error| super::start_failure(error, source))?,
+        // The keeper says that a signal has ended the start.
+        _ = link.receive::<Order>() => return Err(Failure::Printed(1)),
+    };
+    super::switch_log(args, log_file)?;
+    if args.background {
+        super::leave_terminal()?;
+    }
+    // A mount in the background has its log only from here on.
+    if let Some(problem) = mount.guard_problem() {
+        tracing::warn!(dir = ?args.dir, "{problem}");
+    }
+    Ok(mount)
+}
+
+/// Continues the mount of an earlier worker, after a rehearsal if that one still serves.
+async fn succeed(
+    session: &Session,
+    args: &MountArgs,
+    link: &Link,
+    mut received: (Order, Vec<OwnedFd>),
+) -> Result<(Mount, MountArgs), String> {
+    let text = |error: io::Error| error.to_string();
+    let handshake = Handshake::prepare().map_err(text)?;
+    loop {
+        match (received.0, KeptMount::from_files(received.1)) {
+            (Order::Rehearse { options, before, version }, Some(kept)) => {
+                check_version(VERSION, &version)?;
+                kept.check().map_err(text)?;
+                rehearse(&Wanted::new(session, args, options)?, &Wanted::new(session, args, before)?).await?;
+                link.send(&Report::Rehearsed, &[]).await.map_err(text)?;
+            }
+            (Order::TakeOver { options, accepts_loss, fails_repeats }, Some(kept)) => {
+                let Wanted { args, mons, source, options } = Wanted::new(session, args, options)?;
+                // The standard error is the file for the log already.
+                let _ = super::switch_log(&args, None);
+                let earlier = TakeOver { kept, handshake, accepts_loss, fails_repeats };
+                let mount = Mount::take_over(&mons, &source, &args.dir, &options, earlier).await;
+                return Ok((mount.map_err(|error| error.to_string())?, args));
+            }
+            (other, _) => return Err(format!("the keeper speaks another hand-over ({other:?}): mount again")),
+        }
+        received = link.receive().await.map_err(text)?;
+    }
+}
+
+async fn rehearse(wanted: &Wanted, before: &Wanted) -> Result<(), String> {
+    wanted.args.check_update_of(&before.args)?;
+    let outcome =
+        Mount::rehearse(&wanted.mons, &wanted.source, &wanted.args.dir, &wanted.options, &before.options).await;
+    outcome.map_err(|error| match error {
+        MountError::Cluster(error) => {
+            format!("the new program cannot use the cluster ({error}): see `pando status`, and try again")
+        }
+        other => crate::args::as_mount_options(&other.to_string()),
+    })
+}
+
+fn check_version(new: &str, running: &str) -> Result<(), String> {
+    let numbers = |version: &str| Vec::from_iter(version.split(['.', '-']).map_while(|part| part.parse::<u64>().ok()));
+    if numbers(new) < numbers(running) {
+        return Err(format!(
+            "the new program has version {new}, and is older than {running}: unmount, and mount again"
+        ));
+    }
+    Ok(())
+}
+
+async fn serve(mut mount: Mount, link: &Link) -> io::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    loop {
+        tokio::select! {
+            ended = mount.ended() => return ended,
+            // The keeper replaces a worker that has parked. If it has got the signal too, its order follows in a moment.
+            _ = terminate.recv() => {}
+            order = link.receive() => if !matches!(order, Ok((Order::Park, _))) { break },
+        }
+        let stopping = async { while let Ok((Order::Park, _)) = link.receive().await {} };
+        let parking = mount.park();
+        let parked = tokio::select! {
+            ended = mount.ended() => return ended,
+            () = stopping => break,
+            parked = parking => parked,
+        };
+        match parked {
+            Ok(()) => exit_with(link, Report::Parked, 0).await,
+            Err(reason) => drop(link.send(&Report::Refused(reason), &[]).await),
+        }
+    }
+    let giving_up = async {
+        while let Ok((Order::Park, _)) = link.receive().await {
+            let _ = link.send(&Report::Refused("the mount is ending".to_owned()), &[]).await;
+        }
+    };
+    super::unmount_until(mount, giving_up).await
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn r140_an_older_program_is_refused() {
+        let outcomes =
+            ["0.9.3", "0.10.0", "0.10.1-rc.1", "1.0.0"].map(|new| super::check_version(new, "0.10.0").is_ok());
+        assert_eq!(outcomes, [false, true, true, true]);
+    }
+}

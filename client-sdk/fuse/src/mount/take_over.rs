@@ -1,0 +1,155 @@
+//! A process continues the mount of an earlier one, which has parked it or has died (R140).
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_client::Reason;
+use pando_notes::{Kind, Notes};
+
+use super::{Mount, MountError, Setup, config, find_root, repeat_while_away, session_builder};
+use crate::crash::fail_requests;
+use crate::device::{self, Handshake};
+use crate::facts::{Fact, Facts, time_since_boot};
+use crate::filesystem::MountedFilesystem;
+use crate::kept::KeptMount;
+use crate::kernel_cache::FORGETTING_TIME;
+use crate::mount_point::MountPoint;
+use crate::options::MountOptions;
+
+/// A request without a note has an id within this distance of the last one. Those beyond it fail at the next request.
+const ID_DISTANCE: u64 = 4096;
+
+/// The mount of an earlier process, and the way to continue it.
+#[derive(Debug)]
+pub struct TakeOver {
+    /// The descriptors.
+    pub kept: KeptMount,
+    /// The means to start fuser.
+    pub handshake: Handshake,
+    /// Programs from before an earlier loss may make changes again.
+    pub accepts_loss: bool,
+    /// The requests that the earlier process has read fail, because one may have made it crash.
+    pub fails_repeats: bool,
+}
+
+/// Frees the requests that a dead process has read: the kernel queues them again, or else they fail. Returns the failed
+/// ones, or `None` after a resend.
+fn free_requests(connection: &OwnedFd, notes: &Notes, last: u64) -> Option<Vec<u64>> {
+    if device::resend(connection) {
+        return None;
+    }
+    let ids_of = |kind| notes.inherited(kind).iter().map(|found| found.words::<1>()[0]).collect::<BTreeSet<_>>();
+    let lock_waits = ids_of(Kind::LockWait);
+    let ids = ids_of(Kind::Request).into_iter().chain(last.saturating_sub(ID_DISTANCE)..last + ID_DISTANCE);
+    Some(fail_requests(connection, ids.filter(|id| !lock_waits.contains(id))))
+}
+
+impl Mount {
+    /// Returns the descriptors for a later process, and the device number of the file system.
+    ///
+    /// # Errors
+    /// The mount keeps no notes, or has ended.
+    pub fn keep(&self) -> io::Result<(KeptMount, String)> {
+        let mounted = self.mounted.upgrade().ok_or(io::ErrorKind::NotConnected)?;
+        let device = mounted.device.get().ok_or(io::ErrorKind::NotConnected)?.try_clone()?;
+        Ok((KeptMount { device, notes: mounted.notes.file()? }, mounted.facts.device()))
+    }
+
+    /// Stops the mount for a later process. After a success, this one has to end before another task runs.
+    ///
+    /// # Errors
+    /// The text says why the mount goes on instead.
+    pub fn park(&self) -> impl Future<Output = Result<(), String>> + use<> {
+        let mounted = self.mounted.upgrade();
+        async move { crate::park::park(mounted.ok_or("the mount has ended")?).await }
+    }
+
+    /// Checks that this process could serve a mount that runs with the options `before`. The call does not disturb it.
+    ///
+    /// # Errors
+    /// The cluster is away, or refuses the credential; a new port or disk cache cannot be used.
+    pub async fn rehearse(
+        mons: &str,
+        source: &Path,
+        place: &Path,
+        options: &MountOptions,
+        before: &MountOptions,
+    ) -> Result<(), MountError> {
+        let port = |options: &MountOptions| options.http.as_ref().map(|http| http.listen.port());
+        if port(options) != port(before) {
+            crate::metrics::bind(options).await.map_err(|error| MountError::Metrics(error.message))?;
+        }
+        if options.cache_dir != before.cache_dir {
+            crate::disk_cache::open(options, Some(place)).await.map_err(MountError::DiskCache)?;
+        }
+        let builder = session_builder(mons, source, place, options).description("update of a mount");
+        let client = builder.connect().await?;
+        let found = find_root(&client, source).await;
+        client.close().await?;
+        // The mounted directory may have another name by now.
+        match found {
+            Err(error) if matches!(error.reason(), Reason::Unavailable | Reason::Timeout) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Continues a mount. Waits while the cluster is away. The call makes no request to the mount, which would wait for ever.
+    ///
+    /// # Errors
+    /// This program cannot read the notes, or the cluster refuses it. Another process may try again.
+    pub async fn take_over(
+        mons: &str,
+        source: &Path,
+        place: &Path,
+        options: &MountOptions,
+        TakeOver { kept, handshake, accepts_loss, fails_repeats }: TakeOver,
+    ) -> Result<Self, MountError> {
+        let failed = |error| MountError::Io(place.to_owned(), error);
+        let notes = Notes::inherit(kept.notes).map_err(failed)?;
+        let facts = Facts::inherit(&notes).ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))?;
+        let last_request = facts.get(Fact::LastRequest);
+        // Only a request in the kernel's queue lets its process be killed, so this step does not wait for the cluster.
+        let failed_early = free_requests(&kept.device, &notes, last_request);
+
+        let disk_cache = crate::disk_cache::open(options, None).await.unwrap_or_else(|cause| {
+            tracing::warn!(cause, "the mount goes on without its disk cache");
+            None
+        });
+        let options =
+            MountOptions { no_suid: facts.holds(Fact::NoSuid), no_dev: facts.holds(Fact::NoDev), ..options.clone() };
+        let setup = Setup { mons, source, place: place.to_owned(), options, notes: notes.clone(), disk_cache };
+        let client = repeat_while_away(Duration::MAX, || setup.builder().connect()).await?;
+        let mut mounted = setup.into_state(client, facts.get(Fact::Top), facts).await?;
+        let doubtful_locks = mounted.inherit(accepts_loss).await;
+        mounted.aftermath.fails_repeats = fails_repeats;
+        let mounted = Arc::new(mounted);
+        let init = [Fact::KernelVersion, Fact::Capabilities].map(|fact| mounted.facts.get(fact));
+        let config = config(&mounted.options, &mounted.source);
+        let session =
+            handshake.finish(MountedFilesystem(Arc::clone(&mounted)), config, &kept.device, init).map_err(failed)?;
+
+        // No note lists the names and attributes in the kernel. They time out while the earlier leases still cover them.
+        if notes.inherited(Kind::Parked).is_empty() {
+            let end = mounted.facts.last_activity() + FORGETTING_TIME;
+            tokio::time::sleep(end.saturating_sub(time_since_boot()).min(FORGETTING_TIME)).await;
+        }
+        mounted.connection.last_cache().end_predecessor().await;
+        mounted.inherit_locks(doubtful_locks).await;
+        mounted.inherit_appends();
+        // A thread of a killed process may have read one more request after the first attempt.
+        if let Some(failed_late) = free_requests(&kept.device, &notes, last_request) {
+            for id in failed_early.into_iter().flatten().chain(failed_late) {
+                mounted.undo_open(fuser::FileHandle(id));
+            }
+            mounted.aftermath.unanswered_from.store(last_request + ID_DISTANCE, std::sync::atomic::Ordering::Relaxed);
+            mounted.continue_lock_waits();
+        }
+        notes.settle();
+        let point = MountPoint::of_device(place.to_owned(), &mounted.facts.device());
+        Ok(Self::serve(mounted, session, kept.device, point, None))
+    }
+}
