@@ -5,7 +5,7 @@ root: /volumes
 
 # The image from `packaging/build --image`. Import it on each node, or push it to your registry and name it here.
 image: localhost/pando:0.5.0
-# The image of the mounters. With "", the installation takes `image`, and each upgrade keeps what they have.
+# The image of the mounters. With "", they take `image`. Those of release 0.4 keep what they have.
 mounterImage: ""
 imagePullPolicy: IfNotPresent
 # Like `[{name: my-registry}]`.

@@ -1,10 +1,15 @@
 {{- $plugin := print .Values.kubeletDir "/plugins/" (include "pando.driver" .) -}}
-{{- /* Helm 4 waits until all pods have the new template, even with OnDelete. So an upgrade keeps the image. With the
-image, it keeps the template of release 0.4, which has no hostPID. */ -}}
 {{- $image := .Values.mounterImage | default .Values.image -}}
 {{- $isCurrent := true -}}
+{{- $handsOver := true -}}
 {{- $running := lookup "apps/v1" "DaemonSet" .Release.Namespace (print .Release.Name "-mounter") -}}
-{{- if and $running (not .Values.mounterImage) -}}
+{{- if and $running (eq $running.spec.updateStrategy.type "OnDelete") -}}
+{{- /* The mounters of release 0.4 cannot hand over. Their template has no hostPID, and their pods may outlast it. */ -}}
+{{- $status := $running.status -}}
+{{- $handsOver = and $running.spec.template.spec.hostPID (eq (int $status.updatedNumberScheduled) (int $status.currentNumberScheduled)) -}}
+{{- end -}}
+{{- /* Helm 4 waits until all pods have the new template, even with OnDelete. So such an upgrade keeps the template. */ -}}
+{{- if not (or $handsOver .Values.mounterImage) -}}
 {{- $image = (first $running.spec.template.spec.containers).image -}}
 {{- $isCurrent = $running.spec.template.spec.hostPID -}}
 {{- end -}}
@@ -18,9 +23,17 @@ metadata:
   name: {{ .Release.Name }}-mounter
   labels: {{- include "pando.labels" (list . "mounter") | nindent 4 }}
 spec:
+  {{- if $handsOver }}
+  # The next mounter starts beside the present one. If it cannot take the mounts over, it fails in this time, and they stay.
+  minReadySeconds: 30
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: {maxSurge: 10%, maxUnavailable: 0}
+  {{- else }}
   # The mounts of a node end with this pod. So an update takes effect when you delete the pod of a drained node.
   updateStrategy:
     type: OnDelete
+  {{- end }}
   selector:
     matchLabels: {{- include "pando.labels" (list . "mounter") | nindent 6 }}
   template:
