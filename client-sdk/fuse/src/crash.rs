@@ -79,7 +79,7 @@ impl Mounted {
         match operation {
             "fsync" | "fsyncdir" | "syncfs" => self.check_program(thread),
             "fallocate" | "copy_file_range" => self.check_change(id, thread),
-            _ if snapshots::CHANGES.contains(&operation) => self.check_change(id, thread),
+            _ if snapshots::is_change(operation) => self.check_change(id, thread),
             _ => Ok(()),
         }
     }

@@ -31,7 +31,8 @@ const COUNT: usize = Fact::LastActivity as usize + 1;
 
 /// Returns the clock by which the kernel counts the start of a process.
 pub fn time_since_boot() -> Duration {
-    clock_gettime(ClockId::Boottime).try_into().unwrap_or_default()
+    let time = clock_gettime(ClockId::Boottime);
+    Duration::new(time.tv_sec.cast_unsigned(), time.tv_nsec as u32)
 }
 
 /// See the [module](self).

@@ -17,10 +17,15 @@ impl Gate {
     /// Waits if the gate is closed. The session thread calls this after each request.
     pub fn pass(&self) {
         if self.is_closed() {
-            let mut holds_thread = self.holds_thread.lock();
-            *holds_thread = self.is_closed();
-            self.released.wait_while(&mut holds_thread, |holds_thread| *holds_thread);
+            self.wait();
         }
+    }
+
+    #[cold]
+    fn wait(&self) {
+        let mut holds_thread = self.holds_thread.lock();
+        *holds_thread = self.is_closed();
+        self.released.wait_while(&mut holds_thread, |holds_thread| *holds_thread);
     }
 
     pub fn is_closed(&self) -> bool {

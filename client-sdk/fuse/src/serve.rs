@@ -91,8 +91,9 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
         count_request(mount, operation, pid, began, Some(&errno));
         return reply(Err(errno));
     }
-    let mut work = Box::pin(work(Call::new(Arc::clone(mount), request, ino)).instrument(span));
-    if let Poll::Ready(outcome) = work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+    // The span stays outside of the box, which saves a copy of the large future.
+    let mut work = Box::pin(work(Call::new(Arc::clone(mount), request, ino))).instrument(span);
+    if let Poll::Ready(outcome) = Pin::new(&mut work).poll(&mut Context::from_waker(Waker::noop())) {
         count_request(mount, operation, pid, began, outcome.as_ref().err());
         return reply(outcome);
     }
@@ -145,8 +146,8 @@ fn count_request(mount: &Mounted, operation: &str, thread: u32, began: Instant, 
 }
 
 /// Runs the work of a request. If it is slow, the log says what it waits for, and later how long it took.
-async fn log_if_slow<F: Future>(
-    mut work: Pin<Box<F>>,
+async fn log_if_slow<F: Future + Unpin>(
+    mut work: F,
     mount: &Mounted,
     operation: &str,
     ino: u64,
@@ -154,12 +155,12 @@ async fn log_if_slow<F: Future>(
 ) -> F::Output {
     let began = Instant::now();
     let mut wait = Wait { metrics: mount.metrics.as_deref(), cause: UNKNOWN_CAUSE, since: began };
-    let polling = poll_fn(|context| wait.poll(work.as_mut(), context));
+    let polling = poll_fn(|context| wait.poll(Pin::new(&mut work), context));
     if let Ok(outcome) = tokio::time::timeout(mount.options.slow_time.unwrap_or(SLOW_TIME), polling).await {
         return outcome;
     }
     let waits_for = wait.cause;
-    let work = poll_fn(|context| wait.poll(work.as_mut(), context));
+    let work = poll_fn(|context| wait.poll(Pin::new(&mut work), context));
     // A program asks for the wait for a lock.
     if waits_for == LOCK_OF_ANOTHER_OWNER {
         return work.await;

@@ -31,25 +31,17 @@ const WATCHED_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The bits of a mode with which a program runs as its owner, and as its group.
 const SETUID_BIT: u16 = 0o4000;
 const SETGID_BITS: u16 = 0o2010;
-/// The requests that change something. They fail with EROFS, which is also true of the directory of a new link.
-pub const CHANGES: [&str; 12] = [
-    "setattr",
-    "mknod",
-    "mkdir",
-    "symlink",
-    "link",
-    "create",
-    "tmpfile",
-    "unlink",
-    "rmdir",
-    "rename",
-    "setxattr",
-    "removexattr",
-];
+
+/// Returns true for the requests that change names or attributes. In a snapshot they fail with EROFS, which is also true
+/// of the directory of a new link.
+pub fn is_change(operation: &str) -> bool {
+    matches!(operation, "mknod" | "mkdir" | "symlink" | "link" | "create" | "tmpfile" | "unlink" | "rmdir" | "rename")
+        || matches!(operation, "setattr" | "setxattr" | "removexattr")
+}
 
 /// Returns true if a request would change one of its inodes in a snapshot.
 pub fn is_refused(mount: &Mounted, operation: &str, mut inodes: impl Iterator<Item = u64>) -> bool {
-    inodes.any(|ino| mount.is_in_snapshot(ino)) && CHANGES.contains(&operation)
+    inodes.any(|ino| mount.is_in_snapshot(ino)) && is_change(operation)
 }
 
 /// Returns the number of an inode on a mount of one snapshot. Backup programs compare it with that of their last run.
