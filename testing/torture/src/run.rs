@@ -180,6 +180,7 @@ impl<'a> Run<'a> {
         if !self.cluster.mounts_hand_over() {
             kinds.retain(|kind| !matches!(kind, crate::FaultKind::MountUpdated | crate::FaultKind::MountKilled));
         }
+        kinds.retain(|kind| *kind != crate::FaultKind::MountKilled || crate::sandbox::resends_requests());
         for planned in Schedule::new(&kinds, options.seed, options.osds, options.stall_limit, end) {
             let start = self.shared.now() + planned.calm;
             if start >= end {

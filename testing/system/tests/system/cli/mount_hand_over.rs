@@ -8,7 +8,7 @@ use crate::cli::mount_scripts::run_script;
 /// `crash` kills the worker of `a`, and waits for the next one. `repeat COMMAND` runs a command until `finish`.
 const WITH_WORKERS: &str = r#"
 rounds=$(seq ${PANDO_HAND_OVERS:-3}); loops=
-worker() { pgrep -f -- "^[^ ]* mount --worker .*[ /]a$"; }
+worker() { pgrep --oldest -f -- "^[^ ]* mount --worker .*[ /]a$"; }
 has_ended() { ! ps -o state= -p $1 | grep -v Z; }
 answers() { [[ $(getfattr -n system.pando a 2>&1) = *'not supported'* ]]; }
 crash() { local old=$(worker); kill -KILL $old; wait_for has_ended $old; wait_for answers; }
@@ -44,7 +44,7 @@ fn r140_busy_programs_go_on_through_updates() {
         exec 7>a/lock; flock 7; flock a/lock touch got 7>&- & waiter=$!
         exec 8<>a/removed; rm a/removed
         for round in $rounds; do echo $round >&8; update; fails flock --nonblock b/lock true; done
-        [ ! -e got ]; exec 7>&-; wait $waiter; finish; echo "the longest pause in microseconds: $(sort -n pauses | tail -1)"
+        [ ! -e got ]; exec 7>&-; wait $waiter; finish; echo "measured: the longest pause in microseconds: $(sort -n pauses | tail -1)"
         [ "$(</dev/fd/8)" = "$rounds" ]; exec 8>&-
         [ "$(sqlite3 b/sql/db 'pragma integrity_check; select count(*) from t' | xargs)" = "ok $(wc -l <commits)" ]
         wait_for sh -c 'pando --json fsck | grep "\"open_without_name\":0"'; pando umount a"#);
@@ -97,8 +97,8 @@ fn r141_a_loss_reaches_earlier_programs_its_files_the_log_and_the_unmount() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r140_the_next_process_knows_what_the_kernel_has() {
-    run(
-        r#"start_cluster --mds 3; start_mount a; start_mount b; mkdir -p b/d/{queue,running,done,many}; cp /bin/sleep b/d
+    run(r#"start_cluster --mds 3; start_mount a; session=$(pando session ls | awk '/mount of/ { print $1 }')
+        start_mount b; mkdir -p b/d/{queue,running,done,many}; cp /bin/sleep b/d
         (cd b/d/many; seq 4200 | xargs touch); pando snapshot create /d one; a/d/sleep 999 &
         wait_for grep -q a/d/sleep /proc/$!/maps
         for event in update crash; do
@@ -116,8 +116,7 @@ fn r140_the_next_process_knows_what_the_kernel_has() {
         # Only memory has the writes to such a file, and the session has the lock.
         exec 7>a/lock 8<>a/scratch; flock 7; rm a/scratch; echo text >&8; sync a; crash
         if content=$(cat /dev/fd/8); then [ "$content" = text ]; fi
-        pando session evict $(pando session ls | awk '/\/a\>/ { print $1 }'); crash; says 'output error' sh -c '/bin/echo >&7'"#,
-    );
+        pando session evict $session; crash; says 'output error' sh -c '/bin/echo >&7'"#);
 }
 
 #[test]

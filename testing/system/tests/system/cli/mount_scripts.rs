@@ -52,7 +52,7 @@ mount -t tmpfs tmpfs /run
 cc -Wall -Werror -o syscalls "$PROJECT/testing/system/tests/system/cli/syscalls.c"
 "#;
 
-/// Runs a script, and fails if one of its commands does.
+/// Runs a script, and fails if one of its commands does. Prints its lines that begin with `measured: `.
 #[track_caller]
 pub fn run_script(script: &str) {
     if !can_mount() {
@@ -75,6 +75,7 @@ pub fn run_script(script: &str) {
     // A summary of the failures has only the first lines of this message.
     let last: Vec<&str> = log.lines().rev().take(12).collect();
     assert!(status.success(), "{status}; the last lines, backwards: {last:?}\n{log}");
+    log.lines().filter(|line| line.starts_with("measured: ")).for_each(|line| println!("{line}"));
 }
 
 #[test]
@@ -132,6 +133,7 @@ fn r61_moved_files_survive_a_disk_that_fills_at_that_moment() {
         fails sync a
         fails umount a 2>message; grep -q 'stays mounted.*ENOSPC' message
         fails cp sample a/out/refused
+        says 'free some space' pando update-mount a
         rm data/other
         wait_for sync a
         for name in $(seq 20); do cmp sample b/out/$name; done
