@@ -49,6 +49,7 @@ pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
     // If the keeper has died before this call, the first message fails.
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
     let _ = rustix::thread::set_name(c"pando-worker");
+    keep_notes_out_of_core_dumps();
     // The signals of a terminal reach the keeper too, and it decides.
     let _ignored = Interrupts::watch()?;
     let stat = std::fs::File::open("/proc/self/stat");
@@ -80,6 +81,16 @@ pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
     drop(kept);
     let ended = serve(mount, &link).await;
     ended.map_err(|error| super::final_failure(&args, &error))
+}
+
+/// A core dump would fill the holes of the notes. That takes seconds, and a GiB of memory until the mount ends.
+fn keep_notes_out_of_core_dumps() {
+    const FILTER: &str = "/proc/self/coredump_filter";
+    /// core(5): the bit for shared memory without a name.
+    const SHARED_MEMORY: u32 = 2;
+    if let Ok(filter) = u32::from_str_radix(std::fs::read_to_string(FILTER).unwrap_or_default().trim(), 16) {
+        let _ = std::fs::write(FILTER, (filter & !SHARED_MEMORY).to_string());
+    }
 }
 
 /// Ends the process at once, so that no task closes the session.
