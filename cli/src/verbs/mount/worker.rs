@@ -170,6 +170,15 @@ fn check_version(new: &str, running: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Waits for an order. The link of a killed keeper ends before its death signal comes. That must not cause an unmount,
+/// because another keeper may continue the mount (R142).
+async fn next_order(link: &Link) -> Order {
+    match link.receive().await {
+        Ok((order, _)) => order,
+        Err(_) => std::process::exit(PANIC_CODE),
+    }
+}
+
 async fn serve(mut mount: Mount, link: &Link) -> io::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     loop {
@@ -177,9 +186,9 @@ async fn serve(mut mount: Mount, link: &Link) -> io::Result<()> {
             ended = mount.ended() => return ended,
             // The keeper replaces a worker that has parked. If it has got the signal too, its order follows in a moment.
             _ = terminate.recv() => {}
-            order = link.receive() => if !matches!(order, Ok((Order::Park, _))) { break },
+            order = next_order(link) => if !matches!(order, Order::Park) { break },
         }
-        let stopping = async { while let Ok((Order::Park, _)) = link.receive().await {} };
+        let stopping = async { while let Order::Park = next_order(link).await {} };
         let parking = mount.park();
         let parked = tokio::select! {
             ended = mount.ended() => return ended,
@@ -192,7 +201,7 @@ async fn serve(mut mount: Mount, link: &Link) -> io::Result<()> {
         }
     }
     let giving_up = async {
-        while let Ok((Order::Park, _)) = link.receive().await {
+        while let Order::Park = next_order(link).await {
             let _ = link.send(&Report::Refused("the mount is ending".to_owned()), &[]).await;
         }
     };
