@@ -35,7 +35,7 @@ pub struct Staged {
     /// The inode number that the volume had at the start.
     pub ino: u64,
     pub device: String,
-    /// Of two descriptions of a mount, the higher revision has the newer credential.
+    /// The description of a mount with the higher revision has the newer credential.
     pub revision: u64,
 }
 

@@ -45,7 +45,7 @@ impl Notes {
     /// can begin again.
     ///
     /// # Errors
-    /// As [`check`](Self::check).
+    /// The errors are those of [`check`](Self::check).
     pub fn inherit(file: OwnedFd) -> io::Result<Self> {
         let region = Region::open(file.into())?;
         region.scan();

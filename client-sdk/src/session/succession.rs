@@ -107,7 +107,7 @@ impl Session {
     /// Closes the handles of the earlier processes, in the background.
     pub fn close_inherited_handles(self: &Arc<Self>) {
         let mut found: Vec<[u64; 3]> = self.notes.inherited(Kind::Handle).iter().map(|found| found.words()).collect();
-        // Of two notes about a handle, the one with the inode is the later one.
+        // A note with the inode is later than one without it about the same handle.
         found.sort_unstable();
         let mut closes = BTreeMap::new();
         let mut handles = self.handles.lock();
