@@ -206,7 +206,7 @@ fn not_served_line(error: &pando_proto::Error, up: u32, of: u32) -> String {
     let path = error.path.as_deref().map(|path| format!("{}: ", output::shown(path))).unwrap_or_default();
     let what = match up {
         0 => "no metadata server is up; start one (pando-mds), `pando rank ls` lists them".to_owned(),
-        _ => format!("the mons answer, and {up} of {of} metadata servers are up; `pando status` looks"),
+        _ => format!("the mons answer, and {up} of {of} metadata servers are up; `pando status` names the cause"),
     };
     format!("{path}{} ({}); {what}", error.message, error.errno)
 }

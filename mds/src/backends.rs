@@ -95,8 +95,8 @@ fn no_vintages<T>() -> Io<T> {
 pub trait Mons {
     /// Allocates a range of inode numbers for a shard (R20).
     fn allocate_inos(&self, shard: ShardId, count: u64) -> Io<(Ino, u64)>;
-    /// Returns the bytes that are used on all OSDs, and the bytes of files that can still be written.
-    fn usage(&self) -> Io<(u64, u64)>;
+    /// Returns the status of the cluster, which has its used and free space.
+    fn usage(&self) -> Io<pando_proto::mon::GetStatusResponse>;
     /// Returns all OSDs, with the space of their disks.
     fn list_osds(&self) -> Io<Vec<Osd>> {
         Box::pin(async { Ok(Vec::new()) })
@@ -300,12 +300,9 @@ impl Mons for RankMons {
         })
     }
 
-    fn usage(&self) -> Io<(u64, u64)> {
+    fn usage(&self) -> Io<pando_proto::mon::GetStatusResponse> {
         let client = self.client.clone();
-        Box::pin(async move {
-            let status = client.admin().status().await?;
-            Ok((status.used_bytes, status.writable_bytes))
-        })
+        Box::pin(async move { client.admin().status().await })
     }
 
     fn list_osds(&self) -> Io<Vec<Osd>> {

@@ -6,6 +6,8 @@
 //!
 //! [`WatchedRecords`] takes the reports from all answers of the pool, and [`watch`] asks the full placement groups until
 //! they have space again.
+//!
+//! A data pool with disks of its own can be full alone (R143). The rank learns that from the reports of the mons.
 
 mod fill_budget;
 
@@ -17,11 +19,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, PoolKind};
 use pando_mon_client::MapWatch;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::osd::{CommitRequest, CommitResponse, Fullness, RaiseFenceResponse};
-use pando_proto::{Epoch, Ino, PgId, Reason, ShardId, SubtreeId};
+use pando_proto::{Epoch, Ino, OsdId, PgId, Reason, ShardId, SubtreeId};
 use pando_rpc::Clock;
 use tokio::sync::Notify;
 
@@ -52,6 +54,8 @@ const MAX_FILL_RESERVE_BYTES: u64 = 256 << 20;
 #[derive(Default)]
 pub(crate) struct FullPgs {
     pgs: RefCell<BTreeMap<PgId, FullPg>>,
+    /// A disk of the data pool is full, and the pools have different disks.
+    is_data_pool_full: Cell<bool>,
     /// The last time at which a placement group was full.
     last_full: Cell<Option<Duration>>,
     /// Bytes of the reserve that logs have used since no placement group was full.
@@ -100,6 +104,20 @@ impl FullPgs {
     /// Returns true if no placement group is full, which is the usual case.
     pub fn is_empty(&self) -> bool {
         self.pgs.borrow().is_empty()
+    }
+
+    /// Returns true if either pool is full. Deletes then have to free their space, so nothing new may keep them (I9).
+    pub fn is_any_pool_full(&self) -> bool {
+        !self.is_empty() || self.is_data_pool_full.get()
+    }
+
+    /// Takes a report of the mons about all OSDs.
+    pub fn note_osds(&self, map: &ClusterMap, osds: &[pando_proto::mon::Osd]) {
+        // An OSD without a report has no bytes of either kind.
+        let mut full = osds.iter().filter(|osd| osd.writable_bytes == 0 && osd.held_bytes > 0).map(|osd| OsdId(osd.id));
+        let has_data =
+            |osd| map.pgs.iter().any(|(id, pg)| pg.members.contains(&osd) && map.kind_of_pg(*id) == PoolKind::Data);
+        self.is_data_pool_full.set(map.has_kinds_of_disks() && full.any(has_data));
     }
 
     /// Returns true if a placement group was full so recently that clients should get no leases.

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::survey::Disk;
 pub(crate) use self::survey::Survey;
 use crate::backends::Mons;
+use crate::full_pgs::FullPgs;
 
 /// The least time between two reports, and the time between them while the rank writes little.
 const MIN_REPORT_INTERVAL: Duration = Duration::from_millis(500);
@@ -159,14 +160,20 @@ impl Room {
         Arc::clone(&self.relief_turn).acquire_owned().await.ok()
     }
 
-    /// Follows the space of the disks, while the rank can choose between them. Never returns.
-    pub async fn watch(self: Rc<Self>, mons: Rc<dyn Mons>, maps: MapWatch) {
+    /// Follows the space of the disks, while the rank can choose between them, or the pools have different ones. Never
+    /// returns.
+    pub async fn watch(self: Rc<Self>, mons: Rc<dyn Mons>, maps: MapWatch, full_pgs: Rc<FullPgs>) {
         loop {
             let map = maps.current();
+            let is_needed = map.has_choice_of_disks() || map.has_kinds_of_disks();
+            let osds = if is_needed { mons.list_osds().await } else { Ok(Vec::new()) };
+            if let Ok(osds) = &osds {
+                full_pgs.note_osds(&maps.current(), osds);
+            }
             if !map.has_choice_of_disks() {
                 self.disks.borrow_mut().clear();
                 self.note_report(&map, &[]);
-            } else if let Ok(osds) = mons.list_osds().await {
+            } else if let Ok(osds) = osds {
                 self.note_report(&maps.current(), &osds);
             }
             sleep(MIN_REPORT_INTERVAL).await;

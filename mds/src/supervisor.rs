@@ -66,7 +66,7 @@ pub(crate) async fn run_supervisors(registry: Arc<SubtreeRegistry>, mut deps: Ra
         Arc::clone(&registry.clock),
     );
     deps.backends.records = Rc::new(records.clone());
-    let watching_room = Rc::clone(&room).watch(Rc::clone(&deps.backends.mons), deps.map.clone());
+    let watching_room = Rc::clone(&room).watch(Rc::clone(&deps.backends.mons), deps.map.clone(), Rc::clone(&full_pgs));
     let deps = Rc::new(deps);
     let indexes = Rc::new(crate::snapshots::Indexes::new(deps.backends.clone(), memory.budget()));
     let sweep = Sweep::new(Rc::clone(&deps), Arc::clone(&registry.clock), Rc::clone(&full_pgs));

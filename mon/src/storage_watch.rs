@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Command, DaemonState, Feature, Osd, add_scrub_report, placement};
+use pando_cluster_map::{ClusterMap, Command, DaemonState, Feature, Osd, PoolKind, add_scrub_report, placement};
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::mon::{DemoteMemberRequest, PoolOutlook, ScrubReport};
 use pando_proto::{OsdId, PgId};
@@ -164,7 +164,7 @@ impl StorageWatch {
         self.disks.get(&osd).is_some_and(DiskHistory::is_full)
     }
 
-    /// Returns the commands that let copies move to avoided OSDs, if it is time for a try (R66, R80).
+    /// Returns the commands that let copies move to avoided OSDs, if it is time for a try (R66, R80, R143).
     fn due_retries(&mut self, now: Duration, map: &ClusterMap) -> Vec<Command> {
         if now.saturating_sub(self.calm_since) < MIN_AVOIDANCE_TIME * (1 << self.retries) {
             return Vec::new();
@@ -172,8 +172,10 @@ impl StorageWatch {
         self.filled_by_moves.retain(|id| map.osds.get(id).is_some_and(|osd| osd.is_avoided));
         let avoided: Vec<_> =
             map.osds.iter().filter(|(id, osd)| osd.is_avoided && osd.up && !self.is_full(**id)).collect();
-        let can_spread = !avoided.is_empty() && placement::crowded_hosts(map).values().any(|host| host.movable > 0);
-        let needed = avoided.into_iter().filter(|(id, _)| can_spread || self.filled_by_moves.contains(id));
+        let are_wanted = !avoided.is_empty()
+            && (placement::crowded_hosts(map).values().any(|host| host.movable > 0)
+                || PoolKind::ON_DISKS.into_iter().any(|kind| placement::misplacement(map, kind).movable > 0));
+        let needed = avoided.into_iter().filter(|(id, _)| are_wanted || self.filled_by_moves.contains(id));
         let retry = |(id, osd): (&OsdId, &Osd)| {
             Command::StopAvoidingOsd(DaemonState { id: id.0, incarnation: osd.incarnation })
         };
@@ -231,7 +233,12 @@ impl StorageWatch {
                 .filter(|(osd, _)| loads.get(osd).is_some_and(|load| load.pool > 0) && map.osds[osd].up);
             let seconds_until_full =
                 disks.filter_map(|(_, disk)| disk.time_until_full()).min().map(|time| time.as_secs_f64().ceil() as u64);
-            Some(PoolOutlook { pool: pool.0, name: map.pools.get(&pool)?.name.clone(), seconds_until_full })
+            Some(PoolOutlook {
+                pool: pool.0,
+                name: map.pools.get(&pool)?.name.clone(),
+                seconds_until_full,
+                ..PoolOutlook::default()
+            })
         };
         pools.into_iter().filter(|(_, is_external)| !is_external).filter_map(outlook).collect()
     }

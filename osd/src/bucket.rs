@@ -59,6 +59,7 @@ pub trait Bucket: std::fmt::Debug + Send + Sync + 'static {
         self: Arc<Self>,
         pg: PgId,
         must_exist: bool,
+        compresses: bool,
         closed: Shutdown,
     ) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>>;
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_grammar::http::HttpOptions;
+use pando_proto::mon::Holds;
 
 use crate::engine::{Engine, EngineKind, EngineOptions};
 
@@ -62,6 +63,8 @@ pub struct Config {
     pub is_strict: bool,
     /// The relative share of data; the usual value is 1000.
     pub weight: u32,
+    /// The pools for which the disk is meant. After the first start, the map decides (R143).
+    pub holds: Holds,
     /// Engine calls run on the runtime instead of threads, and each commit takes `inline_sync`. For simulation.
     pub inline_io: bool,
     /// The duration of a simulated sync.
@@ -91,6 +94,7 @@ impl Config {
             host: "localhost".to_owned(),
             is_strict: false,
             weight: 1000,
+            holds: Holds::All,
             inline_io: false,
             inline_sync: Duration::from_micros(200),
             read_threads: 32,

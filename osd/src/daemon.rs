@@ -151,6 +151,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         if saved.is_none() && map.osds.values().all(|osd| osd.uuid != directory.uuid()) {
             saved_map::check_bucket(&config, &mon, &map).await?;
         }
+        identity::check_holds(&config, &map, &own)?;
         identity::check(&config, &env.net, &mon, map, &own).await?;
     }
     let mut request = registration(&config, &directory, own, usage.total_bytes);
@@ -174,6 +175,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         activity: Arc::clone(&activity),
         config,
         disk,
+        compression: engine.compression().unwrap_or_default(),
         bucket,
         has_bucket_outage: Default::default(),
         is_bucket_full: Default::default(),
@@ -274,6 +276,7 @@ fn registration(
         mount_point: own.mount_point,
         host: own.host,
         weight: config.weight,
+        holds: config.holds.into(),
         total_bytes,
         weighs_nothing: config.weight == 0,
         ..RegisterOsdRequest::default()
@@ -395,8 +398,16 @@ async fn watch_held_bytes(osd: &Osd) {
     let mut previous = Duration::ZERO;
     loop {
         let begin = Instant::now();
-        match osd.disk.reads.run(|engine| engine.held_bytes()).await {
-            Ok(held) => osd.space.set_held(held + osd.bucket_bytes.iter().map(|bytes| *bytes).sum::<u64>()),
+        match osd.disk.reads.run(|engine| Ok((engine.held_bytes()?, engine.breakdown()?))).await {
+            Ok((mut held, mut breakdown)) => {
+                for in_bucket in &osd.bucket_bytes {
+                    held += *in_bucket;
+                    if in_bucket.key().pool != pando_proto::ids::METADATA_POOL {
+                        breakdown.object_bytes = breakdown.object_bytes.map(|bytes| bytes + *in_bucket);
+                    }
+                }
+                osd.space.set_held(held, breakdown);
+            }
             Err(error) => tracing::debug!(%error, "cannot measure the space of the stored data"),
         }
         // The engine `file` examines each of its files, and needs a long rest. One slow call is no reason for that: it

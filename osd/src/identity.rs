@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Osd, settings};
+use pando_cluster_map::{ClusterMap, Feature, Osd, settings};
 use pando_mon_client::MonClient;
+use pando_proto::mon::Holds;
 use pando_proto::{Epoch, Error, OsdId, Reason};
 use pando_rpc::Net;
 use tokio::time::{Instant, sleep, timeout};
@@ -63,6 +64,27 @@ pub(crate) fn check_place(config: &Config, map: &ClusterMap, new: &Osd) -> Resul
     };
     let cure = format!("If the disk is lost, run `pando osd rm {}`: then this directory joins as a new OSD", id.0);
     Err(Error::new(Reason::InUse, format!("{fault}. {cure}")))
+}
+
+/// Compares `--holds` with the map, which wins (R143).
+///
+/// # Errors
+/// The OSD is new, and older mons would ignore the flag.
+pub(crate) fn check_holds(config: &Config, map: &ClusterMap, own: &Osd) -> Result<(), Error> {
+    let holds = config.holds;
+    match map.osds.iter().find(|(_, osd)| osd.uuid == own.uuid) {
+        Some((id, known)) if known.holds != holds => tracing::warn!(
+            "{id} holds {0} as before, and only `pando osd set` changes that. A new disk would hold {holds}: put \
+             `holds = \"{0}\"` into the configuration",
+            known.holds
+        ),
+        None if holds != Holds::All && map.exists() && !map.supports(Feature::Holds) => {
+            let message = "older daemons do not know --holds: update all first, or start this OSD without it";
+            return Err(Error::new(Reason::InvalidRequest, message));
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 /// Checks a data directory against the map before its registration.

@@ -29,6 +29,7 @@ fn scrape(osd: &Osd, scrubber: &Scrubber) -> Scrape {
         ("disk_used_bytes", "Space in use on the disk, also by other programs.", disk.used_bytes),
         ("disk_writable_bytes", "Bytes that the OSD accepts until it is full.", disk.writable_bytes),
         ("held_bytes", "Space that the data of the OSD take.", disk.held_bytes),
+        ("compression_saved_bytes", "Space that compression saves on the disk.", disk.saved_bytes),
         ("committed_bytes_total", "Bytes of all commits, also of those for other primaries.", commits.bytes),
         ("commit_queue_bytes", "Bytes that wait for the next commit.", queued_bytes as u64),
         ("scrub_running_pgs", "Placement groups that the OSD is scrubbing.", scrub.running_pgs.into()),

@@ -36,6 +36,8 @@ pub(crate) struct Osd {
     pub config: Config,
     /// The engine on the own disk.
     pub disk: EngineIo,
+    /// The switch of that engine, which follows the setting `compression`.
+    pub compression: crate::engine::Compression,
     /// The bucket of the shared placement groups if it works, or else its problem.
     pub bucket: watch::Sender<BucketState>,
     /// The bucket does not even answer reads, or the map names another one.
@@ -135,6 +137,7 @@ impl Osd {
 
     /// Starts the tasks of new placement groups, and sends the map to all tasks.
     pub async fn map_changed(self: &Arc<Self>, view: Arc<MapView>) {
+        self.compression.set(view.map.compresses());
         *self.view.lock() = Arc::clone(&view);
         for pg in view.map.pgs_of_osd(self.me) {
             self.open(pg);

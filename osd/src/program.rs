@@ -81,6 +81,10 @@ struct Settings {
     /// Relative share of data; 1000 is usual [default: 1000].
     #[arg(long)]
     weight: Option<u32>,
+    /// What the disk is for: `metadata` (names and inline files), `data` (larger files) or `all`. After the first start,
+    /// only `pando osd set` changes this [default: all].
+    #[arg(long, value_name = "KIND")]
+    holds: Option<String>,
     /// Memory for the cache of what is read from disk.
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     #[serde(deserialize_with = "config_file::size")]
@@ -108,6 +112,7 @@ impl Settings {
             host: self.host.or(file.host),
             strict: self.strict || file.strict,
             weight: self.weight.or(file.weight),
+            holds: self.holds.or(file.holds),
             cache_bytes: self.cache_bytes.or(file.cache_bytes),
             read_threads: self.read_threads.or(file.read_threads),
             data_threads: self.data_threads.or(file.data_threads),
@@ -142,6 +147,9 @@ impl Settings {
         config.host = self.host.unwrap_or_else(|| default_host(whoami::hostname().ok(), &config));
         if let Some(weight) = self.weight {
             config.weight = weight;
+        }
+        if let Some(holds) = self.holds {
+            config.holds = holds.parse().map_err(Error::msg)?;
         }
         if let Some(count) = self.read_threads {
             anyhow::ensure!((1..=1024).contains(&count), "--read-threads takes 1 to 1024, not {count}");

@@ -9,9 +9,10 @@ use std::time::Duration;
 use pando_osd_core::Room;
 use pando_proto::mon::DiskUsage;
 use pando_proto::osd::Fullness;
+use parking_lot::Mutex;
 
 use self::bursts::Bursts;
-use crate::engine::{GroupCommit, Usage};
+use crate::engine::{Breakdown, GroupCommit, Usage};
 
 /// Bytes on the disk for each written byte, until the journal that contains it is deleted.
 const WRITE_AMPLIFICATION: u64 = 2;
@@ -34,8 +35,8 @@ pub(crate) struct Space {
     committed_bytes: AtomicU64,
     /// Bytes of accepted writes that wait for a place in the queue of commits.
     unqueued_bytes: AtomicU64,
-    /// Bytes that the data directory takes on the disk.
-    held_bytes: AtomicU64,
+    /// Bytes that the data directory takes on the disk, and their details.
+    held: Mutex<(u64, Breakdown)>,
     /// Measurements with enough space that are missing until the disk is no longer full; 0 if it is not full.
     missing_measurements: AtomicU32,
     /// The percentage of the disk in use from which on the disk is full.
@@ -53,7 +54,7 @@ impl Space {
             needed_bytes: AtomicU64::default(),
             committed_bytes: AtomicU64::default(),
             unqueued_bytes: AtomicU64::default(),
-            held_bytes: AtomicU64::default(),
+            held: Mutex::default(),
             missing_measurements: AtomicU32::default(),
             full_ratio_percent: full_ratio_percent.into(),
             disk_id,
@@ -78,8 +79,8 @@ impl Space {
     }
 
     /// Stores the bytes that the data directory takes.
-    pub fn set_held(&self, held_bytes: u64) {
-        self.held_bytes.store(held_bytes, Ordering::Relaxed);
+    pub fn set_held(&self, held_bytes: u64, breakdown: Breakdown) {
+        *self.held.lock() = (held_bytes, breakdown);
     }
 
     /// Returns the space as the OSD reports it to the mons.
@@ -87,9 +88,17 @@ impl Space {
         let (total_bytes, used_bytes) = self.totals();
         let by_ratio = (total_bytes / 100).saturating_mul(self.full_ratio_percent).saturating_sub(used_bytes);
         let by_reserve = total_bytes.saturating_sub(used_bytes).saturating_sub(self.reserved_bytes());
-        let held_bytes = self.held_bytes.load(Ordering::Relaxed);
+        let (held_bytes, Breakdown { object_bytes, saved_bytes }) = *self.held.lock();
         let writable_bytes = if self.is_recovering() { 0 } else { by_ratio.min(by_reserve) };
-        DiskUsage { total_bytes, used_bytes, held_bytes, writable_bytes, disk_id: self.disk_id }
+        DiskUsage {
+            total_bytes,
+            used_bytes,
+            held_bytes,
+            writable_bytes,
+            disk_id: self.disk_id,
+            object_bytes,
+            saved_bytes,
+        }
     }
 
     /// Returns the free bytes at which the disk is full, beside those that the engine needs.

@@ -32,6 +32,28 @@ groups:
           summary: "{{ $labels.instance }} is full, and takes only deletes."
           description: "Add OSDs, or remove files and the snapshots that hold them: see docs/space.md."
 
+      - alert: PandoMetadataPoolFull
+        expr: max by (job) (pando_cluster_pool_writable_bytes{pool="metadata"}) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The metadata pool is full, so no file can be created."
+          description: "Add an OSD that holds metadata, or remove small files, and lower the inline limit: see docs/ssds.md."
+
+      - alert: PandoDataPoolFull
+        expr: max by (job) (pando_cluster_pool_writable_bytes{pool!="metadata"}) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The data pool is full, so large files cannot be written."
+          description: "Add an OSD that holds data, or remove large files: see docs/ssds.md."
+
+      - alert: PandoWrongKindOfDisk
+        expr: max by (job) (pando_cluster_misplaced_copies) > 0 and max by (job) (pando_cluster_recovery_remaining_copies) == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "{{ $value }} copies stay on the wrong kind of disk: `pando status` names the host." }
+
       - alert: PandoDataDamaged
         expr: max by (job) (pando_cluster_scrub_damaged_parts) > 0
         labels: { severity: critical }

@@ -236,9 +236,17 @@ impl Error {
         Self { message, ..Self::posix(errno) }
     }
 
-    /// The error for a write that a full cluster refuses (I9).
+    /// The error for a change of names or of inline files that a full cluster refuses (I9).
     pub fn no_space() -> Self {
-        Self::new(Reason::NoSpace, "the cluster is full: remove files and the snapshots that hold them, or add an OSD")
+        let text = "the cluster is full (metadata pool): remove files and the snapshots that hold them, or add an OSD \
+                    that holds metadata; if the data pool has room, a lower inline limit makes new files take less";
+        Self::new(Reason::NoSpace, text)
+    }
+
+    /// The error for a write of an object that a full cluster refuses (I9).
+    pub fn no_space_for_data() -> Self {
+        let text = "the cluster is full (data pool): remove files and the snapshots that hold them, or add an OSD that holds data";
+        Self::new(Reason::NoSpace, text)
     }
 
     /// Returns the error for the content of a file with lost parts (R115).

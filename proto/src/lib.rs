@@ -15,6 +15,7 @@ pub mod activity;
 mod codec;
 pub mod error;
 pub mod generation;
+mod holds;
 pub mod ids;
 pub mod methods;
 mod name;

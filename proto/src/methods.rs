@@ -108,6 +108,7 @@ const RULES: &[Rule] = &[
             "LockSnapshots",
             "DrainRank",
             "DrainOsd",
+            "SetOsds",
             "StartScrub",
             "ReportCheck",
             "GrowDataPool",

@@ -19,6 +19,22 @@ pub enum OsdCommand {
     },
     /// Stop draining an OSD, so that it gets data again.
     Undrain(OsdArgs),
+    /// Change what OSDs hold. Their copies then move in the background. Name all disks of one kind at once, so that no
+    /// copy moves twice.
+    Set {
+        /// Numbers of the OSDs, as `3` or `osd.3`.
+        #[arg(value_parser = parse_osd, value_name = "OSD", required = true)]
+        osds: Vec<u32>,
+        /// `metadata` (names and inline files), `data` (larger files) or `all`.
+        #[arg(long, value_name = "KIND")]
+        holds: pando_proto::mon::Holds,
+        /// Only say what would move.
+        #[arg(long)]
+        dry_run: bool,
+        /// Go on although a disk seems to lack the space.
+        #[arg(long)]
+        force: bool,
+    },
     /// Say whether OSDs can be stopped now, so that all files stay writable. Exits with 0 if they can, and with 1 if not.
     OkToStop {
         /// Numbers of OSDs, as `3` or `osd.3`.

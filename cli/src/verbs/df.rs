@@ -1,6 +1,10 @@
-//! `pando df`. JSON: `total_bytes`, `used_bytes`, `free_bytes`, `inline_limit`.
+//! `pando df`. JSON: `total_bytes`, `used_bytes`, `free_bytes`, `inline_limit`, `saved_bytes` (by compression), and
+//! `pools` (with `name`, `used_bytes` and `free_bytes`) if their disks differ. Without the right to see the status of the
+//! cluster, `saved_bytes` is null, and `pools` is empty.
 
-use serde_json::{Value, json};
+use pando_proto::mon::PoolOutlook;
+use pando_proto::{PgId, PoolId};
+use serde_json::json;
 
 use crate::failure::Failure;
 use crate::output::{self, bytes_text};
@@ -9,19 +13,59 @@ use crate::session::{Session, finish};
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let client = session.client().await?;
     let stats = client.statfs().await.map_err(Failure::from);
+    let map = client.map();
     let stats = finish(client, stats).await?;
+    // The mons refuse this call to an ordinary user.
+    let status = session.admin()?.status().await.ok();
+    // Each figure counts one copy.
+    let of_files = |bytes: u64, pool: PoolId| bytes / map.pg_size(PgId { pool, index: 0 }).max(1) as u64;
+    let used_in = |pool: &PoolOutlook| of_files(pool.used_bytes(), PoolId(pool.pool));
+    let saved_bytes = status.as_ref().map(|status| of_files(status.saved_bytes, map.data_pool()));
+    let pools: Vec<_> =
+        status.iter().flat_map(|status| &status.pools).filter(|pool| pool.used_bytes.is_some()).collect();
     if session.json {
+        let pools =
+            pools.iter().map(|it| json!({"name": it.name, "used_bytes": used_in(it), "free_bytes": it.writable_bytes}));
         return output::object(json!({
             "total_bytes": stats.total_bytes,
             "used_bytes": stats.used_bytes,
             "free_bytes": stats.free_bytes,
             "inline_limit": stats.inline_limit,
+            "saved_bytes": saved_bytes,
+            "pools": pools.collect::<Vec<_>>(),
         }));
     }
-    let percent = match stats.total_bytes {
-        0 => Value::from("-").to_string(),
-        total => format!("{} %", stats.used_bytes.saturating_mul(100) / total),
-    };
-    let row = [stats.total_bytes, stats.used_bytes, stats.free_bytes].map(bytes_text);
-    output::table(&["SIZE", "USED", "FREE", "USE"], &[row.into_iter().chain([percent]).collect()])
+    let mut head = vec!["SIZE", "USED", "FREE", "USE"];
+    let mut rows = vec![row(stats.used_bytes, stats.free_bytes)];
+    if !pools.is_empty() {
+        head.push("POOL");
+        rows[0].push("all".to_owned());
+    }
+    for pool in &pools {
+        rows.push([row(used_in(pool), pool.writable_bytes()), vec![pool.name.clone()]].concat());
+    }
+    output::table(&head, &rows)?;
+    if let Some(saved) = saved_bytes.filter(|bytes| *bytes > 0) {
+        let without = bytes_text(stats.used_bytes.saturating_add(saved));
+        output::line(format!("Compression saves {}: without it, {without} would be used.", bytes_text(saved)))?;
+    }
+    if map.pgs.values().any(|pg| pg.members.is_empty()) {
+        output::line("A pool has no disks yet: `pando status` names those that are missing.")?;
+    }
+    for pool in pools.iter().filter(|pool| pool.writable_bytes() == 0) {
+        let cure = if pool.pool == pando_proto::ids::METADATA_POOL.0 {
+            "add an OSD that holds metadata, or remove small files and then lower the inline limit"
+        } else {
+            "add an OSD that holds data, or remove large files"
+        };
+        output::line(format!("The pool {} has no room: {cure}.", pool.name))?;
+    }
+    Ok(())
+}
+
+fn row(used_bytes: u64, free_bytes: u64) -> Vec<String> {
+    let total_bytes = used_bytes.saturating_add(free_bytes);
+    let percent =
+        used_bytes.saturating_mul(100).checked_div(total_bytes).map_or("-".to_owned(), |it| format!("{it} %"));
+    [total_bytes, used_bytes, free_bytes].map(bytes_text).into_iter().chain([percent]).collect()
 }

@@ -1,18 +1,19 @@
 //! `pando osd ls`. JSON: `id`, `state` (`up`, `down`), `draining`, `address`, `host`, `data_dir`, `weight`, `incarnation`,
-//! `total_bytes` and `used_bytes` (of the disk, with other files), `held_bytes` (of the OSD's data), `writable_bytes`.
+//! `total_bytes` and `used_bytes` (of the disk, with other files), `held_bytes` (of the OSD's data), `writable_bytes`,
+//! `saved_bytes` (by compression), `holds`.
 //!
 //! `pando osd rm|drain|undrain`. JSON: `id`, `map_epoch`. `drain` also has `pgs_left`, and prints a line for each
 //! change of it.
 
 mod lost;
 mod ok_to_stop;
+mod set;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_cluster_map::ClusterMap;
-use pando_mon_client::AdminClient;
-use pando_proto::mon::{self, OsdState};
+use pando_proto::mon::{OsdState, SetOsdsRequest};
 use pando_proto::{Epoch, Error, OsdId, Reason};
 use serde_json::json;
 
@@ -32,6 +33,9 @@ pub async fn run(session: &Session, command: OsdCommand) -> Result<(), Failure> 
             done(session, osd, session.admin()?.drain_osd(OsdId(osd), false).await?)
         }
         OsdCommand::Drain { osd: OsdArgs { osd }, no_wait } => drain(session, osd, !no_wait).await,
+        OsdCommand::Set { osds, holds, dry_run, force } => {
+            set::run(session, SetOsdsRequest { osd_ids: osds, holds: holds.into() }, dry_run, force).await
+        }
         OsdCommand::OkToStop { osds, host } => ok_to_stop::run(session, &osds, &host).await,
         OsdCommand::Lost { osds, accept_data_loss } => lost::run(session, &osds, accept_data_loss).await,
     }
@@ -68,7 +72,9 @@ async fn drain(session: &Session, osd: u32, waits: bool) -> Result<(), Failure> 
         if left == 0 || !waits {
             return Ok(());
         }
-        if held.iter().all(|pg| pg.joining.is_empty() && pg.members.len() > 1) && !can_go_on(&admin, osd).await? {
+        if held.iter().all(|pg| pg.joining.is_empty() && pg.members.len() > 1)
+            && !can_go_on(session, OsdId(osd)).await?
+        {
             let message = format!(
                 "no other OSD can take the data of {}: start more OSDs, and it goes on by itself; `pando osd undrain {osd}` \
                  ends it",
@@ -92,12 +98,11 @@ fn progress(session: &Session, osd: u32, epoch: Epoch, left: usize) -> Result<()
 }
 
 /// Returns true if another OSD can take a placement group of this OSD, so that the drain makes progress.
-async fn can_go_on(admin: &AdminClient, osd: u32) -> Result<bool, Failure> {
-    let (osds, pgs) = (admin.list_osds().await?, admin.list_pgs(None).await?);
-    let takes_data = |other: &&mon::Osd| other.state() == OsdState::Up && !other.draining && other.weight > 0;
-    let takers: Vec<u32> = osds.iter().filter(takes_data).map(|other| other.id).collect();
-    let held = pgs.iter().filter(|pg| pg.members.contains(&osd));
-    Ok(held.into_iter().any(|pg| takers.iter().any(|taker| !pg.members.contains(taker))))
+async fn can_go_on(session: &Session, osd: OsdId) -> Result<bool, Failure> {
+    let map = session.mon()?.get_map(Epoch(0)).await?;
+    Ok(map.pgs.iter().filter(|(_, pg)| pg.members.contains(&osd)).any(|(id, pg)| {
+        map.osds.iter().any(|(other, info)| info.up && info.accepts(map.kind_of_pg(*id)) && !pg.members.contains(other))
+    }))
 }
 
 async fn ls(session: &Session) -> Result<(), Failure> {
@@ -120,12 +125,15 @@ async fn ls(session: &Session) -> Result<(), Failure> {
                 "used_bytes": osd.used_bytes,
                 "held_bytes": osd.held_bytes,
                 "writable_bytes": osd.writable_bytes,
+                "saved_bytes": osd.saved_bytes,
+                "holds": osd.holds().to_string(),
             }))?;
             continue;
         }
         rows.push(vec![
             format!("osd.{}", osd.id),
             shown,
+            osd.holds().to_string(),
             bytes_text(osd.held_bytes),
             bytes_text(osd.writable_bytes),
             bytes_text(osd.total_bytes),
@@ -134,6 +142,6 @@ async fn ls(session: &Session) -> Result<(), Failure> {
             osd.address,
         ]);
     }
-    let head = ["OSD", "STATE", "HOLDS", "TAKES", "DISK", "WEIGHT", "HOST", "ADDRESS"];
+    let head = ["OSD", "STATE", "HOLDS", "STORED", "TAKES", "DISK", "WEIGHT", "HOST", "ADDRESS"];
     if session.json { Ok(()) } else { output::table(&head, &rows) }
 }

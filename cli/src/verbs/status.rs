@@ -1,6 +1,7 @@
 //! `pando status`. JSON: `cluster_id` (hex), `map_epoch`, `leader`, `mons` (with `id` and `address`), `osds_up`,
 //! `osds_total`, `ranks_up`, `ranks_total`, `pgs_healthy`, `pgs_degraded`, `pgs_down`, `total_bytes`, `used_bytes`
-//! (with all copies), `writable_bytes` (of files), `sessions`, `warnings`, `metadata_store`, `data_store`,
+//! (with all copies), `writable_bytes` (of files), `saved_bytes` (by compression), `misplaced_copies` (on the wrong kind of
+//! disk), `sessions`, `warnings`, `metadata_store`, `data_store`,
 //! `database_copies` (null without a database), `pgs_to_upload`, `bucket_reads` and `bucket_writes` (requests of all running OSDs),
 //! `health` (as `pando health` prints it), `feature_level`, `versions` (with `daemon`, and with `version` and
 //! `feature_level`, which are null if the daemon has reported none), `scrub` (as the last object of `pando scrub status`),
@@ -45,6 +46,8 @@ fn json_line(status: &GetStatusResponse) -> Result<(), Failure> {
         "total_bytes": status.total_bytes,
         "used_bytes": status.used_bytes,
         "writable_bytes": status.writable_bytes,
+        "saved_bytes": status.saved_bytes,
+        "misplaced_copies": status.misplaced_copies,
         "sessions": status.sessions,
         "warnings": status.warnings,
         "metadata_store": Store::of_metadata(&stores).to_string(),

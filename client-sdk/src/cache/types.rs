@@ -97,7 +97,7 @@ pub(super) struct NoSpace;
 
 impl From<NoSpace> for crate::Error {
     fn from(_: NoSpace) -> Self {
-        let text = "written data wait for space: remove files and the snapshots that hold them, or add an OSD";
+        let text = "written data wait for space: remove files and the snapshots that hold them, or add an OSD to the data pool";
         pando_proto::Error::new(pando_proto::Reason::NoSpace, text).into()
     }
 }

@@ -52,7 +52,7 @@ impl Cache {
                 // R61: the data stay. The update wakes the calls that have to fail meanwhile.
                 Err(error) if error.errno() == Errno::ENOSPC => {
                     if self.update(|state| state.note_no_space(ino)) {
-                        let cure = "remove files and the snapshots that hold them, or add an OSD";
+                        let cure = "remove files and the snapshots that hold them, or add an OSD to the data pool";
                         tracing::warn!(%ino, "written data wait for space: {cure}");
                     }
                     tokio::time::sleep(NO_SPACE_RETRY_DELAY).await;

@@ -205,7 +205,7 @@ impl Client {
     ///
     /// Errors: the cluster cannot be reached.
     pub async fn statfs(&self) -> Result<FsStats> {
-        let answer = call!(self, &Checked::default(), Statfs, StatfsRequest {})?;
+        let answer = self.space().await?;
         Ok(FsStats {
             total_bytes: answer.total_bytes,
             used_bytes: answer.used_bytes,
@@ -213,5 +213,10 @@ impl Client {
             max_name_bytes: answer.max_name_bytes,
             inline_limit: answer.inline_limit,
         })
+    }
+
+    /// Returns the space of the file system, and that of its metadata pool.
+    pub(crate) async fn space(&self) -> Result<pando_proto::mds::StatfsResponse> {
+        call!(self, &Checked::default(), Statfs, StatfsRequest {})
     }
 }

@@ -20,7 +20,7 @@ use super::place::{Entry, Place, find_removals, names_of, nothing_kept};
 use super::preview::{PlannedEntry, RestoreChoice};
 use super::restore::{DEFAULT_SINCE, RestoreOptions, Restored};
 use super::selection::{Chosen, Selection};
-use crate::{Client, Dir, Error, FsStats, QuotaUsage, Result};
+use crate::{Client, Dir, Error, QuotaUsage, Result};
 
 /// Names that are looked up at the same time.
 const PARALLEL_LOOKUPS: usize = 64;
@@ -384,13 +384,21 @@ impl<'a> Plan<'a> {
         let sizes: BTreeMap<u64, u64> = (files.map(|(_, entry)| entry).filter(|entry| !entry.is_linked))
             .map(|entry| (entry.key.ino, entry.attr.size.saturating_sub(entry.attr.hole_bytes)))
             .collect();
-        let bytes = sizes.into_values().fold(0, u64::saturating_add);
-        let FsStats { used_bytes, free_bytes, .. } = self.client.statfs().await?;
-        // A small part may come back in any case.
-        let room = free_bytes.saturating_sub(used_bytes.saturating_add(bytes) / LOW_SPACE_DIVISOR).max(free_bytes / 2);
-        let text =
-            format!("the copy needs {bytes} bytes, and the cluster has room for {room}: add OSDs, or restore a part");
-        (bytes <= room).then_some(()).ok_or_else(|| refusal(Errno::ENOSPC, &text, path))
+        let space = self.client.space().await?;
+        let check = |subject: &str, largest_file: u64, used_bytes: u64, free_bytes: u64| {
+            let bytes = sizes.values().copied().filter(|size| *size <= largest_file).fold(0, u64::saturating_add);
+            // A small part may come back in any case.
+            let room =
+                free_bytes.saturating_sub(used_bytes.saturating_add(bytes) / LOW_SPACE_DIVISOR).max(free_bytes / 2);
+            let text =
+                format!("the copy needs {bytes} bytes, and {subject} has room for {room}: add OSDs, or restore a part");
+            (bytes <= room).then_some(()).ok_or_else(|| refusal(Errno::ENOSPC, &text, path))
+        };
+        // R143: each directory may have its own inline limit, so all files count that could be inline.
+        if let Some(free_bytes) = space.metadata_free_bytes {
+            check("the metadata pool", pando_proto::MAX_INLINE_BYTES, space.metadata_used_bytes(), free_bytes)?;
+        }
+        check("the cluster", u64::MAX, space.used_bytes, space.free_bytes)
     }
 
     /// Refuses a restore for which a quota has no room (R97).

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use pando_proto::mds::StatfsResponse;
 use pando_proto::mds::{PurgeRecord, TransactionRecord};
 use pando_proto::{ClientId, Error, Ino, MAX_INLINE_BYTES, ShardId};
 use rustc_hash::FxHashMap;
@@ -63,8 +64,8 @@ pub struct Namespace {
     has_silent_holders: bool,
     /// Orphans that lost their last handle while files may have been open without one.
     deferred_orphans: BTreeSet<Ino>,
-    /// Total and used bytes of the data pool, for statfs(2).
-    pub(crate) space: (u64, u64),
+    /// The space of the cluster, for statfs(2).
+    pub(crate) space: StatfsResponse,
     /// The shards for new records (R82).
     pub(crate) placement: Placement,
     /// Borders of the subtree.
@@ -104,7 +105,7 @@ impl Namespace {
             awaited_sessions: 0,
             has_silent_holders: false,
             deferred_orphans: BTreeSet::new(),
-            space: (0, 0),
+            space: StatfsResponse::default(),
             placement: Placement::default(),
             bounds: SubtreeBounds::default(),
             inline_limits: InlineLimits::default(),
@@ -169,9 +170,9 @@ impl Namespace {
         &mut self.journals
     }
 
-    /// Sets the size of the data pool for statfs(2), in bytes.
-    pub fn set_space(&mut self, total: u64, used: u64) {
-        self.space = (total, used);
+    /// Sets the space of the cluster for statfs(2).
+    pub fn set_space(&mut self, space: StatfsResponse) {
+        self.space = space;
     }
 
     /// Makes a change visible to later operations, as part of `batch`.

@@ -212,7 +212,8 @@ impl Database {
                 "53100" => {
                     self.state.send_modify(|state| state.full_at = Some(Instant::now()));
                     if !waits_for_space {
-                        return Err(Error::no_space());
+                        let text = "the cluster is full (database): give its server more space";
+                        return Err(Error::new(pando_proto::Reason::NoSpace, text));
                     }
                 }
                 "XX001" | "XX002" => return Err(refusal(Reason::Corrupt)),

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, PoolKind};
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::random::mix;
 use pando_proto::{OsdId, PgId, ShardId, SubtreeId};
@@ -63,9 +63,13 @@ fn mean(values: impl Iterator<Item = f64>) -> Option<f64> {
 impl Survey {
     pub(super) fn of(map: &ClusterMap, disks: &BTreeMap<OsdId, Disk>) -> Self {
         let pgs = || map.pgs.iter().filter(|(id, _)| id.pool == METADATA_POOL);
-        let room_of = |members: &[OsdId]| {
-            mean(members.iter().filter_map(|osd| disks.get(osd)).map(|disk| disk.room().recip())).map(f64::recip)
-        };
+        // R143: the room of a hard disk that stands in for an SSD must not attract files.
+        let is_meant = |osd: &OsdId| map.osds.get(osd).is_none_or(|osd| osd.is_meant_for(PoolKind::Metadata));
+        let usual_room =
+            mean(disks.iter().filter(|(osd, _)| is_meant(osd)).map(|(_, disk)| disk.room())).unwrap_or(1.0);
+        let room_of_osd =
+            |osd: &OsdId| Some(disks.get(osd)?.room().min(if is_meant(osd) { f64::MAX } else { usual_room }));
+        let room_of = |members: &[OsdId]| mean(members.iter().filter_map(room_of_osd).map(f64::recip)).map(f64::recip);
         let rooms: BTreeMap<PgId, f64> = pgs().filter_map(|(id, pg)| Some((*id, room_of(&pg.members)?))).collect();
         let Some(mean_room) = mean(rooms.values().copied()) else { return Self::default() };
 
@@ -82,7 +86,8 @@ impl Survey {
 
         let mut lacking = lacking_bytes(map, disks);
         // Running moves free the space of disks by themselves. One to an overfull disk may never end.
-        if map.pgs.values().flat_map(|pg| &pg.joining).any(|osd| !lacking.contains_key(osd)) {
+        let moving = map.pgs.values().filter(|pg| pg.joining.iter().chain(&pg.leaving).any(is_meant));
+        if moving.flat_map(|pg| &pg.joining).any(|osd| !lacking.contains_key(osd)) {
             lacking.clear();
         }
         let is_overfull = |shard: &&ShardId| {
@@ -119,7 +124,8 @@ impl Survey {
 
 /// Returns the overfull disks, each with the bytes that it has to lose.
 fn lacking_bytes(map: &ClusterMap, disks: &BTreeMap<OsdId, Disk>) -> BTreeMap<OsdId, u64> {
-    let used = || disks.iter().filter(|(id, _)| map.osds.get(id).is_some_and(|osd| osd.up && osd.takes_data()));
+    let used =
+        || disks.iter().filter(|(id, _)| map.osds.get(id).is_some_and(|osd| osd.up && osd.takes(PoolKind::Metadata)));
     let sum = |bytes: fn(&Disk) -> u64| used().fold(0, |sum: u64, (_, disk)| sum.saturating_add(bytes(disk)));
     let mean_room = Disk { free_bytes: sum(|disk| disk.free_bytes), total_bytes: sum(|disk| disk.total_bytes) }.room();
     let overfull = used()

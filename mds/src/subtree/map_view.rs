@@ -60,7 +60,7 @@ impl MapView {
     /// Returns the way in which the deletions of this moment are kept.
     pub fn keeping(&self, now: i64, full_pgs: &FullPgs) -> Option<Keeping> {
         // I9: on a full pool, a deletion has to free its space.
-        if full_pgs.is_empty() { Some(self.trash?.keeping(&self.map, now)) } else { None }
+        if full_pgs.is_any_pool_full() { None } else { Some(self.trash?.keeping(&self.map, now)) }
     }
 
     /// True if a map names this actor as the owner of the subtree.

@@ -218,7 +218,7 @@ pub(crate) enum Event {
     Purged(Ino),
     /// Operations have waited long enough for a place in the queue of purges (R86).
     PurgeTimer,
-    Usage(Result<(u64, u64), Error>),
+    Usage(Result<pando_proto::mds::StatfsResponse, Error>),
     RoutesRaised(Result<SmallVec<[SubtreeId; 2]>, Error>),
     Merged(SubtreeId, Result<(), Error>),
     Transaction(TransactionEvent),

@@ -219,7 +219,7 @@ impl Subtree {
         let conditions = ReplacementConditions {
             map: &self.view.map,
             subtree: self.own.subtree,
-            is_full: !self.deps.full_pgs.is_empty(),
+            is_full: self.deps.full_pgs.is_any_pool_full(),
             has_exclusive_lease: self.leases.has_exclusive(),
             is_change: Cuts::is_change(outcome, &self.namespace),
         };
@@ -266,7 +266,7 @@ impl Subtree {
                 let maps = self.deps.maps.clone();
                 let subtree = self.own.subtree;
                 let now = self.now;
-                let is_full = !self.deps.full_pgs.is_empty();
+                let is_full = self.deps.full_pgs.is_any_pool_full();
                 self.answer_later(job, reads, async move {
                     let mut list = ListSnapshotsResponse { ino, ..listing.await };
                     snapshots::add_states(&mut list, &maps.current(), subtree, now, is_full);
@@ -315,7 +315,7 @@ impl Subtree {
         let map = self.deps.maps.current();
         let step = check_supported(&map)
             .and_then(|()| snapshots::check_change(change, job.client != ClientId(0)))
-            .and_then(|change| ChangeStep::of(change, dir, self.own, &map, !self.deps.full_pgs.is_empty()));
+            .and_then(|change| ChangeStep::of(change, dir, self.own, &map, self.deps.full_pgs.is_any_pool_full()));
         let reads = done.reads.clone();
         let answer =
             move |created| Reply::ChangeSnapshot(ChangeSnapshotResponse { ino: dir.0, created, is_indexed: false });
@@ -326,7 +326,7 @@ impl Subtree {
                 let changer = changer_for(&job, &self.view);
                 let cutter = self.cutter();
                 let turn = Rc::clone(&self.cuts.turn);
-                let is_full = !self.deps.full_pgs.is_empty();
+                let is_full = self.deps.full_pgs.is_any_pool_full();
                 self.answer_later(job, reads, async move {
                     let _turn = turn.lock().await;
                     match change {

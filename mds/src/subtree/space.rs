@@ -31,7 +31,7 @@ impl Space<'_> {
         }
         // R102: a truncation may copy an object, and free nothing.
         let copies = |FollowUp::Purge(_, record): &FollowUp| record.from > 0 && vintage_of(record.generation) > 0;
-        let may_copy = !self.full_pgs.is_empty() && namespace.coverage().newest > 0;
+        let may_copy = self.full_pgs.is_any_pool_full() && namespace.coverage().newest > 0;
         if self.is_lacking_for(&change.writes) || may_copy && change.follow_up.iter().any(copies) {
             let text =
                 "the cluster is full, and snapshots or clones keep this file: remove some, as with `pando snapshot rm`";

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use pando_cluster_map::ClusterMap;
+use pando_proto::ids::METADATA_POOL;
+use pando_proto::mds::StatfsResponse;
+use pando_proto::mon::GetStatusResponse;
 use pando_proto::{Error, PgId};
 
 use super::actor::Subtree;
@@ -24,18 +28,31 @@ impl Subtree {
         let is_first = !self.jobs.is_awaited(WaitFor::Usage);
         if self.wait_for(WaitFor::Usage, job) && is_first {
             let asking = self.deps.backends.mons.usage();
-            self.tasks.spawn(async move { Event::Usage(asking.await) });
+            let map = std::sync::Arc::clone(&self.view.map);
+            self.tasks.spawn(async move { Event::Usage(asking.await.map(|status| space_of(&map, &status))) });
         }
     }
 
-    pub(super) fn usage_arrived(&mut self, usage: Result<(u64, u64), Error>) {
-        if let Ok((held, writable)) = usage {
+    pub(super) fn usage_arrived(&mut self, usage: Result<StatfsResponse, Error>) {
+        if let Ok(space) = usage {
             self.usage_known_at = Some(self.deps.clock.boottime());
-            // With n replicas, one byte of a file takes n bytes of the pool.
-            let replicas = self.view.map.pg_size(PgId { pool: self.view.map.data_pool(), index: 0 }).max(1) as u64;
-            let used = held / replicas;
-            self.namespace.set_space(used + writable, used);
+            self.namespace.set_space(space);
         }
         self.resume_jobs(WaitFor::Usage, usage.map(drop));
+    }
+}
+
+fn space_of(map: &ClusterMap, status: &GetStatusResponse) -> StatfsResponse {
+    // With n replicas, one byte of a file takes n bytes of the pool.
+    let of_files = |bytes: u64, pool| bytes / map.pg_size(PgId { pool, index: 0 }).max(1) as u64;
+    let used_bytes = of_files(status.used_bytes, map.data_pool());
+    let metadata = status.pools.iter().find(|pool| pool.pool == METADATA_POOL.0);
+    StatfsResponse {
+        total_bytes: used_bytes + status.writable_bytes,
+        used_bytes,
+        free_bytes: status.writable_bytes,
+        metadata_used_bytes: metadata.and_then(|pool| Some(of_files(pool.used_bytes?, METADATA_POOL))),
+        metadata_free_bytes: metadata.and_then(|pool| pool.writable_bytes),
+        ..StatfsResponse::default()
     }
 }

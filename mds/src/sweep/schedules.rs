@@ -23,7 +23,7 @@ impl<'a> ScheduleJob<'a> {
     }
 
     async fn make_snapshot(&self, map: &ClusterMap, subtree: SubtreeId, now: i64) -> Result<(), Error> {
-        if !self.sweep.full_pgs.is_empty() {
+        if self.sweep.full_pgs.is_any_pool_full() {
             return Err(Error::new(Reason::NoSpace, FULL));
         }
         let date = jiff::Timestamp::from_nanosecond(now.into()).unwrap_or_default().strftime("%Y%m%dT%H%M%SZ");

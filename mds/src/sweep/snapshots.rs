@@ -38,7 +38,7 @@ impl<'a> SnapshotJob<'a> {
             Stage::Sweep(start, end) => {
                 let pass = RefCell::new(pass);
                 let sweep_page = async |shard, page| self.sweep_page(&pass, shard, page).await;
-                return for_each_page(deps, status, (start, end), || !full_pgs.is_empty(), sweep_page).await;
+                return for_each_page(deps, status, (start, end), || full_pgs.is_any_pool_full(), sweep_page).await;
             }
             Stage::AwaitNewestMap => deps.backends.mons.await_newest_map().await,
             Stage::WalkShared => loop {
@@ -119,7 +119,7 @@ impl ClusterJob for SnapshotJob<'_> {
                 self.progress.note_forgotten(&numbers);
             }
         }
-        let rest = self.progress.rest(before, &deps.map.current(), self.pass_time, !full_pgs.is_empty());
+        let rest = self.progress.rest(before, &deps.map.current(), self.pass_time, full_pgs.is_any_pool_full());
         clock.boottime().saturating_sub(self.ended_at) >= rest
     }
 }

@@ -34,7 +34,7 @@ impl<'a> TrashJob<'a> {
     }
 
     async fn space(&self, map: &ClusterMap) -> Option<Space> {
-        if !self.sweep.full_pgs.is_empty() {
+        if self.sweep.full_pgs.is_any_pool_full() {
             return Some(Space::Full);
         }
         Some(Space::of(map, &timeout(Self::INTERVAL, self.sweep.deps.backends.mons.list_osds()).await.ok()?.ok()?))

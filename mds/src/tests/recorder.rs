@@ -314,7 +314,7 @@ impl Mons for Recorder {
 
     not_called! {
         allocate_inos(ShardId, u64) -> (Ino, u64);
-        usage() -> (u64, u64);
+        usage() -> pando_proto::mon::GetStatusResponse;
         evict(Vec<ClientId>) -> ();
         split(mon::SplitSubtreeRequest) -> (SubtreeId, Epoch);
         merge(mon::MergeSubtreeRequest) -> Epoch;

@@ -206,6 +206,13 @@ impl AdminClient {
         Ok(Epoch(self.client.call(attempt!(drain_osd, request)).await?.map_epoch))
     }
 
+    /// Changes what OSDs hold. Idempotent.
+    ///
+    /// Errors: `UNKNOWN_ID` for an unknown OSD; `IN_USE` if a pool needs one of them for its replicas.
+    pub async fn set_osds(&self, request: mon::SetOsdsRequest) -> Result<Epoch, Error> {
+        Ok(Epoch(self.client.call(attempt!(set_osds, request)).await?.map_epoch))
+    }
+
     /// Makes the OSDs check all copies now.
     pub async fn start_scrub(&self) -> Result<Epoch, Error> {
         Ok(Epoch(self.client.call(attempt!(start_scrub, mon::StartScrubRequest {})).await?.map_epoch))

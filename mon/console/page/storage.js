@@ -15,7 +15,7 @@ const OSD_COLUMNS = [
   [
     "OSD",
     "wide",
-    (osd) => [element("b", `osd.${osd.id}`), badge(TONES[osd.state], osd.state), element("small", osd.host)],
+    (osd) => [element("b", `osd.${osd.id}`), badge(TONES[osd.state], osd.state), element("small", place(osd))],
   ],
   ["Disk", "wide", fill],
   ["Full in", "number", (osd) => (osd.used_bytes === null ? "–" : timeUntilFull(osd))],
@@ -45,9 +45,9 @@ export class StoragePage {
   update({ activity }, listing) {
     const osds = activity.osds.toSorted((one, other) => (one.state === "up") - (other.state === "up"));
     const space = [
-      figure("Stored", bytes(activity.used_bytes), "with all copies"),
+      figure("Stored", bytes(activity.used_bytes), `with all copies${savings(activity)}`),
       figure("Room for files", bytes(activity.writable_bytes), "until the first disk is full"),
-      activity.pools.map((pool) => figure(`Pool ${pool.name}`, outlook(pool), "at the present rate")),
+      activity.pools.map((pool) => figure(`Pool ${pool.name}`, outlook(pool), `at the present rate${room(pool)}`)),
     ];
     render(this.space, space);
     this.usage.update(activity, listing);
@@ -62,6 +62,18 @@ export class StoragePage {
       ),
     );
   }
+}
+
+function place({ host, holds }) {
+  return holds === "metadata" || holds === "data" ? `${host}, holds ${holds}` : host;
+}
+
+function savings({ saved_bytes }) {
+  return saved_bytes > 0 ? `; compression saves ${bytes(saved_bytes)}` : "";
+}
+
+function room({ writable_bytes }) {
+  return writable_bytes === null ? "" : `; takes ${bytes(writable_bytes)} more`;
 }
 
 function outlook(pool) {

@@ -32,6 +32,13 @@ tests:
       - { series: 'pando_cluster_schedule_failing{job="bad"}', values: "1x30" }
       - { series: 'pando_cluster_job_overdue{job="good", name="trash_sweep"}', values: "0x28 1x2" }
       - { series: 'pando_cluster_job_overdue{job="bad", name="trash_sweep"}', values: "1x30" }
+      - { series: 'pando_cluster_pool_writable_bytes{job="good", pool="metadata"}', values: "1x30" }
+      - { series: 'pando_cluster_pool_writable_bytes{job="bad", pool="metadata"}', values: "0x30" }
+      - { series: 'pando_cluster_pool_writable_bytes{job="bad", pool="data-4"}', values: "0x30" }
+      - { series: 'pando_cluster_misplaced_copies{job="good"}', values: "9x30" }
+      - { series: 'pando_cluster_misplaced_copies{job="bad"}', values: "9x30" }
+      - { series: 'pando_cluster_recovery_remaining_copies{job="good"}', values: "9x30" }
+      - { series: 'pando_cluster_recovery_remaining_copies{job="bad"}', values: "0x30" }
     promql_expr_test:
       - expr: count by (job, alertname) (ALERTS{alertstate="firing"})
         eval_time: 30m
@@ -48,3 +55,6 @@ tests:
           - { labels: '{job="bad", alertname="PandoTrashDropped"}', value: 1 }
           - { labels: '{job="bad", alertname="PandoScheduleFails"}', value: 1 }
           - { labels: '{job="bad", alertname="PandoJobOverdue"}', value: 1 }
+          - { labels: '{job="bad", alertname="PandoMetadataPoolFull"}', value: 1 }
+          - { labels: '{job="bad", alertname="PandoDataPoolFull"}', value: 1 }
+          - { labels: '{job="bad", alertname="PandoWrongKindOfDisk"}', value: 1 }

@@ -47,7 +47,7 @@ pub use pando_proto::mon::{
     ConfirmMemberRequest as OverridePg, DrainOsdRequest as DrainOsd, DrainRankRequest as DrainRank,
     FenceSessionRequest as FenceSession, FinishTransactionsRequest as FinishTransactions, InheritedLimit,
     MergeSubtreeRequest as MergeSubtree, PinSubtreeRequest as PinSubtree, RaiseRoutesRequest as RaiseRoutes,
-    RenewSubtreeRequest as RenewSubtree, SetInheritedLimitsRequest as SetInheritedLimits,
+    RenewSubtreeRequest as RenewSubtree, SetInheritedLimitsRequest as SetInheritedLimits, SetOsdsRequest as SetOsds,
     SetSettingRequest as SetSetting, SpreadSubtreeRequest as SpreadSubtree, TransactionId as TransactionName,
     TransactionParticipant as Participant,
 };
@@ -245,13 +245,16 @@ pub enum Command {
     /// Ends the losses of placement groups after a clean check, or adapts the map to a repair (R113, R114).
     #[prost(message, tag = "60")]
     ReportCheck(pando_proto::mon::ReportCheckRequest),
+    /// Changes what OSDs hold (R143).
+    #[prost(message, tag = "61")]
+    SetOsds(SetOsds),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(
         oneof = "Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61"
     )]
     command: Option<Command>,
 }
@@ -267,6 +270,9 @@ impl Command {
             Self::SetSetting(set) if [SCRUB_INTERVAL_MILLIS, SCRUB_BYTES_PER_SECOND].contains(&set.name.as_str()) => {
                 Some(Feature::Scrub)
             }
+            Self::SetSetting(set) if set.name == crate::settings::COMPRESSION => Some(Feature::Compression),
+            Self::SetOsds(_) => Some(Feature::Holds),
+            Self::RegisterOsd(osd) if osd.holds() != pando_proto::mon::Holds::All => Some(Feature::Holds),
             Self::StartScrub(_) => Some(Feature::Scrub),
             Self::ReportCheck(_) => Some(Feature::Repairs),
             Self::HandOverPrimary(_) | Self::AddDataPool(_) => Some(Feature::EvenFilling),

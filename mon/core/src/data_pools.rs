@@ -41,7 +41,7 @@ impl ClusterMap {
 
     /// The number of placement groups that a new data pool would get for the present OSDs.
     pub fn suitable_pg_count(&self) -> u32 {
-        let osds = self.osds.values().filter(|osd| osd.takes_data()).count() as u32;
+        let osds = self.osds.values().filter(|osd| osd.takes(crate::PoolKind::Data)).count() as u32;
         data_pg_count(osds, self.pools.get(&DATA_POOL).map_or(1, |pool| pool.size))
     }
 }

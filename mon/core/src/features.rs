@@ -80,6 +80,10 @@ pub enum Feature {
     Workspaces,
     /// Ranks change the content id of a file before any of its bytes (R110, R136).
     ContentIds,
+    /// An OSD can hold only metadata, or only data (R143).
+    Holds,
+    /// OSDs compress what they store, and read the compressed tables of a bucket (R144).
+    Compression,
 }
 
 impl Feature {
@@ -121,7 +125,9 @@ impl Feature {
             | Self::MountedPaths
             | Self::Indexes
             | Self::Workspaces
-            | Self::ContentIds => 3,
+            | Self::ContentIds
+            | Self::Holds
+            | Self::Compression => 3,
         }
     }
 }

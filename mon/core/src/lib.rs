@@ -16,6 +16,7 @@
 //! | `recovery` | the saved copy of the map, and the map after the loss of the mons |
 //! | `token_expiry` | the periods after which object tokens and tombstones expire |
 //! | `access`, `rights` | the owners of sessions, and the maps of clients; the rights of users to subtrees |
+//! | `holds` | the kinds of disks, and the pools that each takes |
 //! | `placement` | choice of the OSDs that store a placement group |
 //! | `reachability` | choice of the member that leaves a placement group because others cannot reach it |
 //! | `invariants` | conditions that hold after every command |
@@ -35,6 +36,7 @@ mod data_pools;
 mod features;
 mod fixed;
 mod history;
+mod holds;
 pub mod invariants;
 mod location;
 mod losses;
@@ -65,13 +67,14 @@ pub use command::{
     DrainRank, EndSession, EndSessions, FenceSession, FinishTransactions, ForgetLongerLease, InheritedLimit,
     MergeSubtree, MonDirectory, OverridePg, Participant, PinSubtree, PoolSpec, RaiseFeatureLevel, RaiseRoutes,
     RankDown, RegisterClient, RegisterOsd, RegisterRank, RemoveDaemon, RenewSubtree, Reparent, ReplaceMember,
-    RequireCredentials, Revoke, SetInheritedLimits, SetMon, SetSetting, SplitSubtree, SpreadSubtree, StartMove,
-    StartScrub, TransactionName,
+    RequireCredentials, Revoke, SetInheritedLimits, SetMon, SetOsds, SetSetting, SplitSubtree, SpreadSubtree,
+    StartMove, StartScrub, TransactionName,
 };
 pub use convert::MapError;
 pub use data_pools::{MAX_PGS, data_pg_count};
 pub use features::{FEATURE_LEVEL, Feature};
 pub use history::{History, MapVersion};
+pub use holds::PoolKind;
 pub use map::{
     ClusterMap, Decision, InoGrant, Lineage, Mon, Osd, Pg, PgState, Pool, PreviousLeaseLength, RankInfo, Session,
     Subtree, Transaction, TransactionId,

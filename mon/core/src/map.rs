@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pando_proto::access::AccessList;
-use pando_proto::mon::Stores;
+use pando_proto::mon::{Holds, Stores};
 use pando_proto::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, ShardId, SubtreeId};
 
 use crate::history::History;
@@ -201,11 +201,13 @@ pub struct Osd {
     pub data_dir: String,
     /// Mount point of the file system that contains the data directory.
     pub mount_point: String,
+    /// The disk is meant for these pools (R143).
+    pub holds: Holds,
 }
 
 impl Osd {
     /// True if placement groups may be stored here. An OSD that is drained or has weight 0 must become empty.
-    pub fn takes_data(&self) -> bool {
+    pub fn is_in_service(&self) -> bool {
         self.weight > 0 && !self.draining
     }
 }

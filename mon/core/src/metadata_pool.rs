@@ -5,6 +5,7 @@ use pando_proto::ids::METADATA_POOL;
 use crate::command::{Command, GrowMetadataPool};
 use crate::data_pools::MAX_PGS;
 use crate::features::Feature;
+use crate::holds::PoolKind;
 use crate::map::ClusterMap;
 
 /// The pool grows when the OSDs have fewer copies of its placement groups on average, and then to twice as many.
@@ -15,7 +16,8 @@ impl ClusterMap {
     pub fn has_choice_of_disks(&self) -> bool {
         let is_on_disks = !self.stores.metadata_in_database && !self.stores.metadata_in_bucket;
         let size = self.pools.get(&METADATA_POOL).map_or(usize::MAX, |pool| pool.size as usize);
-        self.supports(Feature::RecordSpread) && is_on_disks && self.osds.len() > size
+        let mut disks = self.osds.values().filter(|osd| osd.is_meant_for(PoolKind::Metadata));
+        self.supports(Feature::RecordSpread) && is_on_disks && disks.nth(size).is_some()
     }
 
     /// True if new placement groups would get all their members now.
@@ -25,7 +27,7 @@ impl ClusterMap {
     }
 
     fn running_osds(&self) -> u32 {
-        self.osds.values().filter(|osd| osd.up && osd.takes_data()).count() as u32
+        self.osds.values().filter(|osd| osd.up && osd.takes(PoolKind::Metadata)).count() as u32
     }
 
     /// Returns the command that gives the metadata pool more placement groups, if it has too few for the OSDs.

@@ -3,11 +3,13 @@
 //! The map lists the members of each PG, so only a command moves data. A new place goes to the OSD with the lowest load
 //! for its share, if possible on a host that the PG does not use yet. The load is the number of PGs: first those of
 //! the same pool, which have about the same size, then those of all pools.
+//! A free host counts more than the kind of a disk, and the kind more than the load (R143).
 //!
 //! A PG has as many places as the pool has replicas. They belong to members that stay, to joining OSDs, and to absent
 //! members that are expected to return.
 
 mod hosts;
+mod kinds;
 mod moves;
 mod primaries;
 
@@ -18,6 +20,7 @@ use pando_proto::random::mix;
 use pando_proto::{OsdId, PgId, PoolId};
 
 pub use self::hosts::{Crowding, StopEffect, crowded_hosts, stop_effect, used_pgs};
+pub use self::kinds::{Arrivals, Misplacement, arrivals, misplacement};
 pub(crate) use self::moves::{empty_osds, rebalance};
 pub use self::moves::{optional_moves_to, remaining_moves};
 pub use self::primaries::plan_primaries;
@@ -37,7 +40,8 @@ impl Shares {
         if map.pgs.get(&PgId { pool, index: 0 }).is_some_and(|pg| pg.is_shared) {
             return Self::ByWeight;
         }
-        let mut osds = map.osds.values().filter(|osd| osd.takes_data()).peekable();
+        let kind = map.kind_of_pg(PgId { pool, index: 0 });
+        let mut osds = map.osds.values().filter(|osd| osd.takes(kind)).peekable();
         let weight = osds.peek().map(|osd| osd.weight);
         let is_uniform = osds.all(|osd| Some(osd.weight) == weight && osd.total_bytes > 0);
         if is_uniform && map.supports(Feature::EvenFilling) { Self::ByCapacity } else { Self::ByWeight }
@@ -108,12 +112,14 @@ fn choose_among(
     suits: impl Fn(&Osd) -> bool,
 ) -> Option<OsdId> {
     let hosts: Vec<&str> = taken.iter().filter_map(|osd| map.osds.get(osd)).map(|osd| osd.host.as_str()).collect();
+    let kind = map.kind_of_pg(id);
     let candidates =
-        map.osds.iter().filter(|(osd, info)| info.up && info.takes_data() && !taken.contains(osd) && suits(info));
+        map.osds.iter().filter(|(osd, info)| info.up && info.accepts(kind) && !taken.contains(osd) && suits(info));
     let shares = Shares::of(map, id.pool);
     let order = |(left, a): &(&OsdId, &Osd), (right, b): &(&OsdId, &Osd)| {
         let (x, y) = (loads[*left], loads[*right]);
         (hosts.contains(&a.host.as_str()).cmp(&hosts.contains(&b.host.as_str())))
+            .then_with(|| b.is_meant_for(kind).cmp(&a.is_meant_for(kind)))
             .then_with(|| compare_ratio(x.pool + 1, shares.share(a), y.pool + 1, shares.share(b)))
             .then_with(|| compare_ratio(x.all + 1, shares.share(a), y.all + 1, shares.share(b)))
             .then_with(|| tie_break(id, **left).cmp(&tie_break(id, **right)))
@@ -142,6 +148,11 @@ pub(crate) fn place_new_pgs(map: &mut ClusterMap) {
         return;
     }
     for pool in map.pools.keys().copied().collect::<Vec<_>>() {
+        // R143: a pool waits for its first disk, so that a new cluster does not begin with all metadata on hard disks.
+        let kind = map.kind_of_pool(pool);
+        if !map.osds.values().any(|osd| osd.up && osd.takes(kind)) {
+            continue;
+        }
         let mut loads = loads(map, pool);
         for id in pgs_of_pool(map, pool) {
             if !map.pgs[&id].members.is_empty() {
@@ -219,20 +230,21 @@ fn all_osds(pg: &Pg) -> Vec<OsdId> {
 
 /// True if another OSD could take a place that is reserved for this OSD.
 pub fn can_replace(map: &ClusterMap, osd: OsdId) -> bool {
-    map.pgs.values().any(|pg| pg.absent.contains(&osd) && has_spare(map, pg))
+    map.pgs.iter().any(|(id, pg)| pg.absent.contains(&osd) && has_spare(map, *id))
 }
 
 /// True if a further OSD could join a PG.
-fn has_spare(map: &ClusterMap, pg: &Pg) -> bool {
-    let taken = all_osds(pg);
-    map.osds.iter().any(|(id, info)| info.up && info.takes_data() && !taken.contains(id))
+fn has_spare(map: &ClusterMap, id: PgId) -> bool {
+    let taken = all_osds(&map.pgs[&id]);
+    let kind = map.kind_of_pg(id);
+    map.osds.iter().any(|(osd, info)| info.up && info.accepts(kind) && !taken.contains(osd))
 }
 
 /// Gives the places of an absent OSD to other OSDs, if possible. Returns true if the map has changed.
 pub(crate) fn replace_absent(map: &mut ClusterMap, osd: OsdId) -> bool {
     let mut changed = false;
     for id in map.pgs.keys().copied().collect::<Vec<_>>() {
-        if !map.pgs[&id].absent.contains(&osd) || !has_spare(map, &map.pgs[&id]) {
+        if !map.pgs[&id].absent.contains(&osd) || !has_spare(map, id) {
             continue;
         }
         if let Some(pg) = map.pgs.get_mut(&id) {

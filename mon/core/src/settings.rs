@@ -37,6 +37,8 @@ pub const MAX_LOCKS_PER_USER: &str = "max_locks_per_user";
 pub const MAX_OPEN_FILES_PER_USER: &str = "max_open_files_per_user";
 /// 1 if users may set POSIX ACLs (R101).
 pub const ACL: &str = "acl";
+/// 1 if the OSDs compress what they store from now on (R144).
+pub const COMPRESSION: &str = "compression";
 /// The settings that need [`Feature::UserLimits`](crate::Feature::UserLimits).
 pub const USER_LIMITS: [&str; 3] = [MAX_SESSIONS_PER_USER, MAX_LOCKS_PER_USER, MAX_OPEN_FILES_PER_USER];
 
@@ -110,7 +112,7 @@ impl Definition {
 }
 
 /// All settings.
-pub const ALL: [Definition; 16] = [
+pub const ALL: [Definition; 17] = [
     Definition {
         name: INLINE_LIMIT,
         unit: Unit::Bytes,
@@ -256,6 +258,15 @@ pub const ALL: [Definition; 16] = [
         min: 0,
         max: 1,
         help: "users may set POSIX ACLs; a mount follows this when it starts. ACLs that exist are always checked",
+        words: &["off", "on"],
+    },
+    Definition {
+        name: COMPRESSION,
+        unit: Unit::Count,
+        default: 0,
+        min: 0,
+        max: 1,
+        help: "the OSDs compress what is written from now on, with LZ4. Compressed data are always readable",
         words: &["off", "on"],
     },
 ];

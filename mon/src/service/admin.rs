@@ -8,6 +8,7 @@ mod directories;
 mod explain;
 mod health;
 mod jobs;
+mod kinds;
 mod osd_warnings;
 mod pg;
 mod schedules;
@@ -139,8 +140,16 @@ impl AdminService for Admin {
             let osd = osd.to_proto(*id);
             match known.disks.get(id).copied() {
                 None => osd,
-                Some(mon::DiskUsage { total_bytes, used_bytes, held_bytes, writable_bytes, .. }) => {
-                    mon::Osd { total_bytes, used_bytes, held_bytes, writable_bytes, ..osd }
+                Some(mon::DiskUsage {
+                    total_bytes,
+                    used_bytes,
+                    held_bytes,
+                    writable_bytes,
+                    object_bytes,
+                    saved_bytes,
+                    ..
+                }) => {
+                    mon::Osd { total_bytes, used_bytes, held_bytes, writable_bytes, object_bytes, saved_bytes, ..osd }
                 }
             }
         });
@@ -304,6 +313,11 @@ impl AdminService for Admin {
     async fn drain_osd(&self, request: Request<mon::DrainOsdRequest>) -> Answer<mon::DrainOsdResponse> {
         let result = self.propose(Command::DrainOsd(request.into_inner())).await?;
         Ok(Response::new(mon::DrainOsdResponse { map_epoch: result.epoch.0 }))
+    }
+
+    async fn set_osds(&self, request: Request<mon::SetOsdsRequest>) -> Answer<mon::SetOsdsResponse> {
+        let result = self.propose(Command::SetOsds(request.into_inner())).await?;
+        Ok(Response::new(mon::SetOsdsResponse { map_epoch: result.epoch.0 }))
     }
 
     async fn set_stores(&self, request: Request<mon::SetStoresRequest>) -> Answer<mon::SetStoresResponse> {

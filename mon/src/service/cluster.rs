@@ -69,7 +69,14 @@ impl Cluster {
 fn of_older_osd(daemon: Daemon, total_bytes: u64, used_bytes: u64) -> Option<mon::DiskUsage> {
     let Daemon::Osd(osd) = daemon else { return None };
     let writable_bytes = total_bytes.saturating_sub(used_bytes);
-    Some(mon::DiskUsage { total_bytes, used_bytes, held_bytes: used_bytes, writable_bytes, disk_id: u64::from(osd.0) })
+    Some(mon::DiskUsage {
+        total_bytes,
+        used_bytes,
+        held_bytes: used_bytes,
+        writable_bytes,
+        disk_id: u64::from(osd.0),
+        ..mon::DiskUsage::default()
+    })
 }
 
 #[tonic::async_trait]
@@ -78,6 +85,8 @@ impl ClusterService for Cluster {
         let request = request.into_inner();
         self.0.check_cluster(&request.cluster_id)?;
         let map = self.0.read().await.map_err(|error| self.0.to_status(error))?;
+        let is_known = map.osds.values().any(|osd| osd.uuid[..] == request.uuid);
+        let holds = if is_known { mon::Holds::All } else { request.holds() };
         check_level(&map, "pando-osd", request.version.unwrap_or_default().feature_level)?;
         if let Some(seen) = request.seen_map.filter(|_| map.exists()) {
             self.check_history(&map, MapVersion::from_proto(seen), &request.uuid)?;
@@ -85,6 +94,7 @@ impl ClusterService for Cluster {
         // Older mons would not store the paths (R56).
         let if_supported = |path: String| if map.supports(Feature::Locations) { path } else { String::new() };
         let command = Command::RegisterOsd(RegisterOsd {
+            holds: holds.into(),
             data_dir: if_supported(request.data_dir),
             mount_point: if_supported(request.mount_point),
             uuid: request.uuid.to_vec(),

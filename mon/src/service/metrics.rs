@@ -100,10 +100,14 @@ fn add_storage(scrape: &mut Scrape, ClusterState { known, status, .. }: &Cluster
     let full_in =
         status.pools.iter().map(|pool| (&pool.name, pool.seconds_until_full.map_or(f64::INFINITY, |it| it as f64)));
     scrape.values("pool_until_full_seconds", "Time until the pool is full, at the present rate.", "pool", full_in);
+    let writable = status.pools.iter().filter_map(|pool| Some((&pool.name, pool.writable_bytes? as f64)));
+    scrape.values("pool_writable_bytes", "Bytes that fit into a pool with disks of its own.", "pool", writable);
     let scrub = &known.storage.scrub;
     for (name, help, value) in [
         ("used_bytes", "Space that all copies take.", status.used_bytes),
         ("writable_bytes", "Bytes of files that fit until the first disk is full.", status.writable_bytes),
+        ("compression_saved_bytes", "Space that compression saves on all disks.", status.saved_bytes),
+        ("misplaced_copies", "Copies of placement groups on the wrong kind of disk.", status.misplaced_copies.into()),
         ("recovery_remaining_copies", "Copies of placement groups to make.", known.storage.copies.remaining as u64),
         ("scrub_due_pgs", "Placement groups that wait for a scrub.", scrub.due_pgs.into()),
         ("scrub_repaired_copies", "Copies that the last scrubs have repaired.", scrub.repaired_copies),

@@ -8,6 +8,8 @@
 //! is not woken by the first transaction, but by a task that runs after those of the PGs. If that finds only one
 //! transaction, it may commit that itself (`in_place.rs`).
 //!
+//! Other threads compress large writes (`packers.rs`). Meanwhile, the transactions of other PGs may overtake them.
+//!
 //! While the disk is full, transactions wait, and the first of them are repeated until there is space.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,10 +26,12 @@ use prometheus::Histogram;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::in_place::LoneCommits;
+use self::packers::{Packed, Packers};
 use super::read_pool::ReadCounter;
 use super::{Engine, EngineError, SAVED_MAP_PG, Transaction};
 
 mod in_place;
+mod packers;
 mod run;
 
 /// Reason why a transaction is not durable.
@@ -109,6 +113,14 @@ struct Waiting {
     transaction: Transaction,
     bytes: usize,
     done: oneshot::Sender<Outcome>,
+    /// The compressed writes; `None` if the transaction is stored as it is.
+    packed: Option<Packed>,
+}
+
+impl Waiting {
+    fn is_ready(&self) -> bool {
+        self.packed.as_ref().is_none_or(|packed| packed.get().is_some())
+    }
 }
 
 /// State of the queue.
@@ -180,6 +192,8 @@ pub struct GroupCommit {
 
 struct Handle {
     group: Arc<GroupState>,
+    /// `None` if the engine does not compress, and in a simulation.
+    packers: Option<Packers>,
 }
 
 impl Drop for Handle {
@@ -209,11 +223,12 @@ impl GroupCommit {
         tokio::spawn(run::deliver_outcomes(to_hand_out));
         tokio::spawn(run::start_commits(Arc::clone(&group), Arc::downgrade(&engine)));
         let thread = Arc::clone(&group);
+        let packers = engine.compression().map(Packers::new);
         std::thread::Builder::new()
             .name("pando-commit".to_owned())
             .spawn(move || run::thread(&thread, engine, &outcomes))
             .map_err(|e| EngineError::Io(format!("cannot start the commit thread: {e}")))?;
-        Ok(Self { handle: Arc::new(Handle { group }) })
+        Ok(Self { handle: Arc::new(Handle { group, packers }) })
     }
 
     /// Starts a task for the commits on the current runtime. Each commit follows a sleep of `sync_latency` on tokio's
@@ -221,7 +236,7 @@ impl GroupCommit {
     pub fn inline(engine: Arc<dyn Engine>, sync_latency: Duration) -> Self {
         let group = GroupState::new(Limits::default(), ReadCounter::default());
         tokio::spawn(run::task(Arc::clone(&group), engine, sync_latency));
-        Self { handle: Arc::new(Handle { group }) }
+        Self { handle: Arc::new(Handle { group, packers: None }) }
     }
 
     /// Queues a transaction, at the time of the call. The future resolves when the transaction is durable. The
@@ -244,11 +259,15 @@ impl GroupCommit {
             drop(done.send(Err(refused)));
             return;
         }
-        let first = queue.waiting.is_empty();
+        // A commit will take the first transaction, and this one with it, unless the first one is not ready.
+        let needs_wakeup = queue.waiting.front().is_none_or(|first| !first.is_ready());
+        // The lock keeps the signal of the compression from coming before the transaction is in the queue.
+        let packed = self.handle.packers.as_ref().and_then(|packers| packers.begin(group, &transaction));
+        let needs_wakeup = needs_wakeup && packed.is_none();
         queue.bytes += bytes;
-        queue.waiting.push_back(Waiting { transaction, bytes, done });
+        queue.waiting.push_back(Waiting { transaction, bytes, done, packed });
         drop(queue);
-        if first {
+        if needs_wakeup {
             group.submitted.notify_one();
         }
     }

@@ -25,7 +25,8 @@ use super::{EngineError, EngineKind};
 /// - 2: the engine `fjall` has a write-ahead log.
 /// - 3: the engine `fjall` writes object data into segment files.
 /// - 4: the engine `fjall` writes the bodies of small files into segment files too.
-pub const FORMAT: u32 = 4;
+/// - 5: the engine `fjall` may compress objects and bodies.
+pub const FORMAT: u32 = 5;
 const SUPERBLOCK: &str = "pando-osd.toml";
 const SUPERBLOCK_NEW: &str = "pando-osd.toml.new";
 const LOCK: &str = "pando-osd.lock";

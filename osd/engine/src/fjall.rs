@@ -54,7 +54,13 @@ use self::writer::CommitWriter;
 use super::format::{self, Space};
 use super::stage::stage;
 use super::view::KvView;
-use super::{DirectoryError, Engine, EngineError, EngineOptions, ObjectKey, ReadScope, Transaction, Usage, ViewReader};
+use super::{
+    Breakdown, Compression, DirectoryError, Engine, EngineError, EngineOptions, ObjectKey, PackedPages, ReadScope,
+    Transaction, Usage, ViewReader,
+};
+
+/// Free bytes that a disk keeps when frames are dissolved. That frees space only later, so deletes must not lack any.
+const DISSOLVING_MARGIN_BYTES: u64 = 2 * crate::RESERVE_BYTES;
 
 /// See the [module](self).
 pub struct FjallEngine {
@@ -68,6 +74,8 @@ pub struct FjallEngine {
     writer: Mutex<CommitWriter>,
     /// Length of the log's file, for callers that must not wait for a commit.
     log_bytes: AtomicU64,
+    /// The bytes that compression saves in objects, for the same callers.
+    saved_object_bytes: AtomicU64,
     /// The log has lacked space for an entry, and has to be read again.
     is_log_in_doubt: AtomicBool,
     /// The store has object data of an older format.
@@ -105,12 +113,15 @@ impl FjallEngine {
         // A tree that cannot answer may have a damaged block, so reads have to look for blocks.
         let has_blocks = extents::has_blocks(&MergedValues::new(&tree, &pending)).unwrap_or(true);
         let segments = Segments::open(dir, [objects, bodies])?;
-        let buffered = Arc::new(BufferedTree::new(tree, segments, bodies, pending).map_err(name_damage)?);
+        let buffered = Arc::new(
+            BufferedTree::new(tree, segments, bodies, pending, options.compression.clone()).map_err(name_damage)?,
+        );
         Ok(Self {
             _flusher: Flusher::start(Arc::clone(&buffered), options.idle_flush_delay)?,
             _reclaimer: Reclaimer::start(Arc::clone(&buffered))?,
             log_bytes: AtomicU64::new(log.file_bytes()),
             writer: Mutex::new(CommitWriter::new(Arc::clone(&buffered), log, objects)),
+            saved_object_bytes: AtomicU64::new(objects.saved_bytes),
             is_log_in_doubt: AtomicBool::new(false),
             buffered,
             has_blocks,
@@ -153,6 +164,19 @@ impl FjallEngine {
 
 impl Engine for FjallEngine {
     fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
+        let mut packed = Vec::new();
+        if self.buffered.compression.is_on() {
+            transactions.iter().try_for_each(Transaction::check)?;
+            packed.extend(transactions.iter().flat_map(Transaction::pack));
+        }
+        self.commit_packed(transactions, &packed)
+    }
+
+    fn compression(&self) -> Option<Compression> {
+        Some(self.buffered.compression.clone())
+    }
+
+    fn commit_packed(&self, transactions: &[Transaction], packed: &[PackedPages]) -> Result<(), EngineError> {
         let mut writer = self.writer.lock().map_err(|_| EngineError::Io("an earlier commit panicked".to_owned()))?;
         self.buffered.check()?;
 
@@ -162,7 +186,9 @@ impl Engine for FjallEngine {
         let values = KvView(MergedValues::new(&self.buffered.tree, &pending));
         let view = self.paged(&values);
         let mut staged = stage(&view, transactions)?;
-        let pages = PageChanges::new(&view, std::mem::take(&mut staged.blocks))?;
+        let mut pages = PageChanges::new(&view, std::mem::take(&mut staged.blocks))?;
+        pages.use_frames(packed);
+        pages.trim_frames(&view, |bytes| self.buffered.tree.can_spare(bytes + DISSOLVING_MARGIN_BYTES));
         // The writer changes the pending changes, and may wait for the flush thread. Both need their write lock.
         drop(values);
         drop(pending);
@@ -170,6 +196,7 @@ impl Engine for FjallEngine {
         // 2. The writer makes the result durable, and then visible.
         let outcome = writer.write(&staged, &pages);
         self.log_bytes.store(writer.log_bytes(), Ordering::Relaxed);
+        self.saved_object_bytes.store(writer.saved_bytes(), Ordering::Relaxed);
         self.is_log_in_doubt.store(writer.is_in_doubt(), Ordering::Relaxed);
         outcome
     }
@@ -218,7 +245,15 @@ impl Engine for FjallEngine {
     }
 
     fn held_bytes(&self) -> Result<u64, EngineError> {
-        Ok(self.buffered.tree.held_bytes()? + self.buffered.segments.held_bytes()?)
+        Ok(self.buffered.tree.held_bytes()? + self.buffered.segments.held_bytes()?.all)
+    }
+
+    fn breakdown(&self) -> Result<Breakdown, EngineError> {
+        // The tree of an older format has objects too.
+        let object_bytes = if self.has_blocks { None } else { Some(self.buffered.segments.held_bytes()?.of_objects) };
+        let saved_bytes =
+            self.saved_object_bytes.load(Ordering::Relaxed) + self.buffered.saved_body_bytes.load(Ordering::Relaxed);
+        Ok(Breakdown { object_bytes, saved_bytes })
     }
 
     fn usage(&self) -> Result<Usage, EngineError> {

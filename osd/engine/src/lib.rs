@@ -11,6 +11,7 @@
 //! | [`file`](mod@file), [`memory`], `slate` | the engines with one file for each object, in memory, and in a bucket |
 //! | `view`, `stage` | the meaning of reads and of changes, which all engines share |
 //! | [`format`](mod@format) | keys, headers and checksums |
+//! | `compression` | the codec, and the compression of writes before their commit |
 //! | [`directory`] | the data directory: its identity, format and lock |
 //! | `reopen` | the wrapper that opens an engine again after its disk was full |
 //! | [`commit`], [`read_pool`] | the threads through which an OSD calls its engine |
@@ -20,6 +21,7 @@
 #![forbid(unsafe_code)]
 
 pub mod commit;
+mod compression;
 pub mod directory;
 pub mod disk;
 pub mod file;
@@ -44,6 +46,7 @@ use pando_proto::{PgId, PoolId};
 
 pub use self::fjall::PAGE_BYTES;
 pub use commit::{CommitError, GroupCommit};
+pub use compression::{Compression, PackedPages};
 pub use directory::{Directory, DirectoryError};
 pub use read_pool::ReadPool;
 #[cfg(feature = "s3")]
@@ -119,6 +122,15 @@ impl Usage {
     }
 }
 
+/// Details of the space that an engine holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Breakdown {
+    /// The part of [`Engine::held_bytes`] that objects take; `None` if the engine cannot tell.
+    pub object_bytes: Option<u64>,
+    /// Bytes that compression saves.
+    pub saved_bytes: u64,
+}
+
 /// Error of an engine.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
@@ -157,6 +169,17 @@ pub trait Engine: Send + Sync + 'static {
     /// done. [`EngineError::Full`]: the next commit has to be the same one. After any other error, the content of the
     /// disk is unknown until the engine is opened again.
     fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError>;
+
+    /// Commits as [`commit`](Self::commit) does, with writes that another thread has compressed. No other write is
+    /// compressed.
+    fn commit_packed(&self, transactions: &[Transaction], _packed: &[PackedPages]) -> Result<(), EngineError> {
+        self.commit(transactions)
+    }
+
+    /// Returns the switch of the compression, if the engine has one.
+    fn compression(&self) -> Option<Compression> {
+        None
+    }
 
     /// Returns a record. This read is the most frequent one, and an engine can answer it without the cost of a view.
     fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
@@ -240,6 +263,11 @@ pub trait Engine: Send + Sync + 'static {
     /// As [`usage`](Self::usage).
     fn held_bytes(&self) -> Result<u64, EngineError>;
 
+    /// Returns details of [`held_bytes`](Self::held_bytes).
+    fn breakdown(&self) -> Result<Breakdown, EngineError> {
+        Ok(Breakdown::default())
+    }
+
     /// Returns whether a commit may have to wait for other work of the engine, beside its own sync.
     fn is_busy(&self) -> bool {
         false
@@ -320,6 +348,8 @@ pub struct EngineOptions {
     pub memory_bytes: u64,
     /// Logged changes are written into the tree when no commit came for this time.
     pub idle_flush_delay: Duration,
+    /// The switch for the compression of the default engine.
+    pub compression: Compression,
 }
 
 impl Default for EngineOptions {
@@ -330,6 +360,7 @@ impl Default for EngineOptions {
             memtable_bytes: 32 << 20,
             memory_bytes: 1 << 30,
             idle_flush_delay: Duration::from_secs(1),
+            compression: Compression::default(),
         }
     }
 }

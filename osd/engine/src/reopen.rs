@@ -15,7 +15,9 @@ use bytes::Bytes;
 use pando_proto::PgId;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
-use super::{DirectoryError, Engine, EngineError, ReadScope, Transaction, Usage, ViewReader};
+use super::{
+    Breakdown, Compression, DirectoryError, Engine, EngineError, PackedPages, ReadScope, Transaction, Usage, ViewReader,
+};
 
 /// A disk counts as not full if more than this part of it is free.
 const AMPLE_SPACE_DIVISOR: u64 = 8;
@@ -36,6 +38,8 @@ type Open = Box<dyn Fn() -> Result<Box<dyn Engine>, EngineError> + Send + Sync>;
 /// See the [module](self).
 pub(super) struct ReopeningEngine {
     slot: Arc<EngineSlot>,
+    /// The switch that all handles of the engine share.
+    compression: Option<Compression>,
     /// The thread, and a channel whose end stops it.
     thread: Option<(JoinHandle<()>, mpsc::Sender<()>)>,
 }
@@ -62,14 +66,16 @@ struct LastCommits {
 
 impl ReopeningEngine {
     pub fn new(open: Open) -> Result<Self, EngineError> {
-        let slot = Arc::new(EngineSlot { engine: RwLock::new(Some(open()?)), commits: Mutex::default(), open });
+        let engine = open()?;
+        let compression = engine.compression();
+        let slot = Arc::new(EngineSlot { engine: RwLock::new(Some(engine)), commits: Mutex::default(), open });
         let (stop, stopped) = mpsc::channel();
         let of_thread = Arc::clone(&slot);
         let thread = std::thread::Builder::new()
             .name("pando-reopen".to_owned())
             .spawn(move || run(&of_thread, &stopped))
             .map_err(|e| EngineError::Io(format!("cannot start the thread that opens the engine again: {e}")))?;
-        Ok(Self { slot, thread: Some((thread, stop)) })
+        Ok(Self { slot, compression, thread: Some((thread, stop)) })
     }
 
     fn with<T>(&self, call: impl FnOnce(&dyn Engine) -> Result<T, EngineError>) -> Result<T, EngineError> {
@@ -155,14 +161,14 @@ fn run(slot: &EngineSlot, stopped: &mpsc::Receiver<()>) {
     }
 }
 
-impl Engine for ReopeningEngine {
-    fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
+impl ReopeningEngine {
+    fn commit_with(&self, commit: impl FnOnce(&dyn Engine) -> Result<(), EngineError>) -> Result<(), EngineError> {
         let mut commits = self.slot.lock_commits();
         // This commit repeats one that has found the disk full. The failed write may have closed the store.
         if commits.is_full && self.slot.should_reopen() {
             self.slot.reopen()?;
         }
-        let outcome = self.slot.read().as_deref().map_or(Err(EngineError::Full), |engine| engine.commit(transactions));
+        let outcome = self.slot.read().as_deref().map_or(Err(EngineError::Full), commit);
         commits.has_io_error |= matches!(outcome, Err(EngineError::Io(_)));
         commits.is_full = outcome == Err(EngineError::Full);
         // fjall reports each failed worker as a full disk. Repeated failures on a disk with space have another cause.
@@ -176,6 +182,24 @@ impl Engine for ReopeningEngine {
             }
         }
         outcome
+    }
+}
+
+impl Engine for ReopeningEngine {
+    fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
+        self.commit_with(|engine| engine.commit(transactions))
+    }
+
+    fn commit_packed(&self, transactions: &[Transaction], packed: &[PackedPages]) -> Result<(), EngineError> {
+        self.commit_with(|engine| engine.commit_packed(transactions, packed))
+    }
+
+    fn compression(&self) -> Option<Compression> {
+        self.compression.clone()
+    }
+
+    fn breakdown(&self) -> Result<Breakdown, EngineError> {
+        self.with(|engine| engine.breakdown())
     }
 
     fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {

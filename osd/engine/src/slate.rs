@@ -19,7 +19,9 @@ use pando_proto::PgId;
 use pando_rpc::Shutdown;
 use parking_lot::Mutex;
 use slatedb::admin::Admin;
-use slatedb::config::{CompactionWorkerOptions, CompactorOptions, GarbageCollectorOptions, ScanOptions};
+use slatedb::config::{
+    CompactionWorkerOptions, CompactorOptions, CompressionCodec, GarbageCollectorOptions, ScanOptions,
+};
 use slatedb::db_cache::moka::{MokaCache, MokaCacheOptions};
 use slatedb::{Db, DbSnapshot, ErrorKind, Settings, WriteBatch};
 use tokio::runtime::Handle;
@@ -77,7 +79,9 @@ pub struct SlateEngine {
     closed: Shutdown,
 }
 
-fn settings(poll_interval: Duration) -> Settings {
+fn settings(poll_interval: Duration, compresses: bool) -> Settings {
+    // Each table names its own codec, so a database may have both kinds.
+    let compression_codec = compresses.then_some(CompressionCodec::Lz4);
     let worker = CompactionWorkerOptions {
         compactions_poll_interval: poll_interval,
         // An OSD has many databases, which compact at the same time.
@@ -85,12 +89,14 @@ fn settings(poll_interval: Duration) -> Settings {
         max_subcompactions: 1,
         max_fetch_tasks: 2,
         min_filter_keys: 1,
+        compression_codec,
         ..Default::default()
     };
     Settings {
         flush_interval: None,
         manifest_poll_interval: poll_interval,
         min_filter_keys: 1,
+        compression_codec,
         l0_sst_size_bytes: TABLE_BYTES,
         max_unflushed_bytes: 4 * TABLE_BYTES,
         l0_max_ssts: MAX_NEW_TABLES,
@@ -109,8 +115,13 @@ fn settings(poll_interval: Duration) -> Settings {
 
 impl SlateEngine {
     /// Opens or creates a database, and fences its earlier writers. The database runs on the current runtime.
-    pub async fn open(store: Arc<dyn ObjectStore>, path: Path, closed: Shutdown) -> Result<Self, EngineError> {
-        Self::open_with(store, path, closed, settings(POLL_INTERVAL), IDLE_TIME).await
+    pub async fn open(
+        store: Arc<dyn ObjectStore>,
+        path: Path,
+        compresses: bool,
+        closed: Shutdown,
+    ) -> Result<Self, EngineError> {
+        Self::open_with(store, path, closed, settings(POLL_INTERVAL, compresses), IDLE_TIME).await
     }
 
     async fn open_with(

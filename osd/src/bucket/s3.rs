@@ -197,6 +197,7 @@ impl Bucket for S3Bucket {
         self: Arc<Self>,
         pg: PgId,
         must_exist: bool,
+        compresses: bool,
         closed: Shutdown,
     ) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>> {
         spawn(async move {
@@ -207,7 +208,7 @@ impl Bucket for S3Bucket {
                 let message = format!("the bucket lacks {path}: give all OSDs the same $AWS_ENDPOINT, or restore it");
                 return Err(Error::new(Reason::Storage, message));
             }
-            let opened = SlateEngine::open(self.client.clone(), path, closed).await;
+            let opened = SlateEngine::open(self.client.clone(), path, compresses, closed).await;
             Ok(Arc::new(opened.map_err(|error| Error::new(Reason::Storage, error.to_string()))?) as Arc<dyn Engine>)
         })
     }

@@ -38,6 +38,7 @@ fn osd(other: &str) -> Arc<Osd> {
     let storage = Storage::Engine { engine: Arc::clone(&engine), uuid: [1; 16] };
     let config = Config { inline_io: true, ..Config::new(Vec::new(), ([127, 0, 0, 1], 0).into(), storage) };
     Arc::new(Osd {
+        compression: Default::default(),
         runtime: tokio::runtime::Handle::current(),
         activity: Arc::new(crate::activity::OsdActivity::new(Arc::new(pando_rpc::SystemClock))),
         me: ME,

@@ -48,6 +48,8 @@ pub(super) struct Database {
     /// The bucket that has the database.
     pub bucket: Arc<dyn Bucket>,
     engine: Arc<dyn Engine>,
+    /// The database compresses its new tables. SlateDB reads this option only when it opens a database.
+    compresses: bool,
     closed: Shutdown,
     /// The newest request at a time since which the bucket takes no writes.
     waiting_since: Option<(Instant, Token)>,
@@ -71,10 +73,11 @@ impl Database {
         };
         let closed = Shutdown::default();
         let must_exist = osd.view().map.pgs.get(&id).is_some_and(|pg| pg.has_database);
-        let engine = Arc::clone(&bucket).open(id, must_exist, closed.clone()).await?;
+        let compresses = osd.view().map.compresses();
+        let engine = Arc::clone(&bucket).open(id, must_exist, compresses, closed.clone()).await?;
         let io = EngineIo::start(&engine, &osd.config, READ_THREADS).map_err(engine_error)?;
         io.commits.measure_in(&osd.activity.commit_times);
-        let database = Self { io, config, bucket, engine, closed, waiting_since: None };
+        let database = Self { io, config, bucket, engine, compresses, closed, waiting_since: None };
         let stored = super::damage::stored(&database.io, id).await?;
         // The last OSD to open a database wins, also if it is a late one. So the stored configuration decides (R25).
         if stored.promised > config {
@@ -120,7 +123,9 @@ impl Database {
             tracing::warn!(pg = %id, "the database was fenced or has failed; RUST_LOG=slatedb=info shows the cause");
             return false;
         }
-        !osd.has_bucket_outage.load(Relaxed)
+        // A bucket that takes no writes could not open the database again, and so would not answer reads either.
+        let has_old_setting = self.compresses != osd.view().map.compresses() && self.write_problem(osd).is_none();
+        !has_old_setting && !osd.has_bucket_outage.load(Relaxed)
     }
 }
 

@@ -23,7 +23,7 @@ fn in_memory() -> Arc<S3Bucket> {
 
 fn open(bucket: &Arc<S3Bucket>) -> Arc<dyn Engine> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    runtime.block_on(Arc::clone(bucket).open(PG, false, Shutdown::default())).unwrap()
+    runtime.block_on(Arc::clone(bucket).open(PG, false, false, Shutdown::default())).unwrap()
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn r52_an_engine_cannot_commit_after_another_one_has_opened() {
 async fn a_lost_database_is_not_replaced_by_an_empty_one() {
     let bucket = in_memory();
     for (must_exist, opens) in [(true, false), (true, false), (false, true), (true, true)] {
-        assert_eq!(Arc::clone(&bucket).open(PG, must_exist, Shutdown::default()).await.is_ok(), opens);
+        assert_eq!(Arc::clone(&bucket).open(PG, must_exist, false, Shutdown::default()).await.is_ok(), opens);
     }
 }
 

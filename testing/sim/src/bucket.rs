@@ -68,7 +68,13 @@ impl Bucket for SimBucket {
         Box::pin(std::future::ready(outcome))
     }
 
-    fn open(self: Arc<Self>, pg: PgId, _: bool, _: Shutdown) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>> {
+    fn open(
+        self: Arc<Self>,
+        pg: PgId,
+        _: bool,
+        _: bool,
+        _: Shutdown,
+    ) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>> {
         // An open that nobody waits for any more still fences the current OSD, as in a real bucket.
         let opening = tokio::spawn(async move {
             self.pause(if self.random(10) == 0 { 3000 } else { 200 }).await;

@@ -94,7 +94,7 @@ impl Mons for DuplicatedMons {
     fn allocate_inos(&self, shard: ShardId, count: u64) -> Io<(Ino, u64)> {
         self.inner.allocate_inos(shard, count)
     }
-    fn usage(&self) -> Io<(u64, u64)> {
+    fn usage(&self) -> Io<pando_proto::mon::GetStatusResponse> {
         self.inner.usage()
     }
     fn await_newest_map(&self) -> Io<()> {

@@ -29,6 +29,15 @@ pub fn noise(seed: usize, length: usize) -> Vec<u8> {
     bytes
 }
 
+/// Returns bytes that compression halves, different for each seed.
+pub fn half_noise(seed: usize, length: usize) -> Vec<u8> {
+    let mut bytes = noise(seed, length);
+    for pair in bytes.chunks_exact_mut(256) {
+        pair.copy_within(..128, 128);
+    }
+    bytes
+}
+
 /// Reports that the running test, or a part of it, cannot run on this machine. `need` says what is missing.
 ///
 /// # Panics

@@ -103,11 +103,16 @@ fn choose(map: &ClusterMap, copies: &Copies, lost: &BTreeSet<OsdId>, id: PgId) -
     if let Some((osd, state)) = copies.get(&id).into_iter().flatten().max_by_key(rank) {
         return Ok(Choice { pg: id, osd: *osd, state: Some(state.clone()), down });
     }
-    // The empty groups go to all OSDs in turn.
-    let running: Vec<OsdId> =
-        map.osds.iter().filter(|(_, osd)| osd.up && osd.takes_data()).map(|(id, _)| *id).collect();
+    // The empty groups go to all suitable OSDs in turn.
+    let kind = map.kind_of_pg(id);
+    let mut running: Vec<OsdId> =
+        map.osds.iter().filter(|(_, osd)| osd.up && osd.accepts(kind)).map(|(id, _)| *id).collect();
+    if running.iter().any(|osd| map.osds[osd].takes(kind)) {
+        running.retain(|osd| map.osds[osd].takes(kind));
+    }
     let osd = pg.joining.first().or_else(|| running.get(id.index as usize % running.len().max(1)));
-    let osd = *osd.ok_or_else(|| Error::new(Reason::InUse, "no OSD runs: start one first"))?;
+    let osd =
+        *osd.ok_or_else(|| Error::new(Reason::InUse, format!("no OSD runs for the {kind} pool: start one first")))?;
     Ok(Choice { pg: id, osd, state: None, down })
 }
 

@@ -335,7 +335,12 @@ fn rmdir_of_an_open_directory_leaves_it_empty_and_closed_for_new_names() {
 #[test]
 fn statfs_tells_space_and_limits() {
     let mut rig = Rig::new(config());
-    rig.ns.set_space(1000, 300);
+    rig.ns.set_space(pando_proto::mds::StatfsResponse {
+        total_bytes: 1000,
+        used_bytes: 300,
+        free_bytes: 700,
+        ..Default::default()
+    });
     let Reply::Statfs(reply) = rig.ok(Op::Statfs(StatfsRequest {})) else { panic!() };
     assert_eq!((reply.total_bytes, reply.free_bytes, reply.max_name_bytes), (1000, 700, 255));
     assert_eq!(reply.inline_limit, INLINE_LIMIT);

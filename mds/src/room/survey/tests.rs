@@ -90,3 +90,18 @@ fn r82_only_a_disk_that_is_far_fuller_than_the_others_gets_relief() {
     map.pgs.values_mut().next_back().unwrap().joining.push(OsdId(home.0 % 4 + 1));
     assert_eq!(survey(&map, 0, 100), (true, false, 0), "placement groups move");
 }
+
+#[test]
+fn r143_ssds_are_not_overfull_because_the_hard_disks_are_empty() {
+    let (mut map, mut disks) = cluster(&[100, 100, 100, 100], 1);
+    for id in [OsdId(3), OsdId(4)] {
+        map.osds.get_mut(&id).unwrap().holds = pando_proto::mon::Holds::Data;
+    }
+    for id in [OsdId(1), OsdId(2)] {
+        disks.get_mut(&id).unwrap().free_bytes = 30 * UNIT;
+    }
+    assert_eq!(lacking_bytes(&map, &disks), [].into());
+    assert_eq!(*Survey::of(&map, &disks).crowded, [].into(), "new files would go to the groups on hard disks");
+    disks.get_mut(&OsdId(1)).unwrap().free_bytes = UNIT;
+    assert!(lacking_bytes(&map, &disks).into_keys().eq([OsdId(1)]));
+}

@@ -79,7 +79,7 @@ impl Subtree {
     fn resume_directory(&mut self, dir: Ino, full: Option<ClientId>) {
         for job in self.jobs.resume_all(WaitFor::Recall(dir)).into_iter().rev() {
             if full == Some(job.client) && matches!(job.work, Work::Operation(_)) {
-                self.fail(job, Error::no_space());
+                self.fail(job, Error::no_space_for_data());
             } else if job.must_complete() {
                 self.requeue(job);
             } else {

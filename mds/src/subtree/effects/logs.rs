@@ -74,7 +74,8 @@ impl Subtree {
                 return None;
             }
             (_, Outcome::Done(Done { change: Some(change), .. })) if !self.space().claim_for_log(&change.writes) => {
-                let cause = "the cluster is full: remove files and the snapshots that hold them, or add an OSD";
+                let cause =
+                    "the cluster is full (metadata pool): remove files and the snapshots that hold them, or add an OSD";
                 self.leases.revoke(client, cause);
             }
             (_, Outcome::Done(Done { result: Ok(result), reads, change })) => {

@@ -69,8 +69,14 @@ impl Mons for FakeMons {
         Box::pin(async move { Ok((first, count)) })
     }
 
-    fn usage(&self) -> Io<(u64, u64)> {
-        Box::pin(async { Ok((1 << 30, 1 << 40)) })
+    fn usage(&self) -> Io<pando_proto::mon::GetStatusResponse> {
+        Box::pin(async {
+            Ok(pando_proto::mon::GetStatusResponse {
+                used_bytes: 1 << 30,
+                writable_bytes: 1 << 40,
+                ..Default::default()
+            })
+        })
     }
 
     fn await_newest_map(&self) -> Io<()> {

@@ -68,7 +68,7 @@ pub(super) fn add_data_pool(map: &mut ClusterMap, AddDataPool { pg_count }: AddD
             "{older} is of an older version: restart the clients that `pando status` names"
         )));
     }
-    if map.osds.values().filter(|osd| osd.up && osd.takes_data()).count() < present.size as usize {
+    if map.osds.values().filter(|osd| osd.up && osd.takes(crate::PoolKind::Data)).count() < present.size as usize {
         return Err(CommandError::InUse(format!("a new pool needs {} running OSDs: start them first", present.size)));
     }
     let id = map.next_data_pool();

@@ -8,6 +8,7 @@ mod check;
 mod client;
 mod create;
 mod features;
+mod holds;
 mod inos;
 mod mon;
 mod osd;
@@ -74,6 +75,7 @@ impl ClusterMap {
             Command::AdmitMon(command) => mon::admit(self, *command),
             Command::ReplaceMon(command) => mon::replace(self, *command),
             Command::DrainOsd(command) => osd::drain(self, *command),
+            Command::SetOsds(command) => holds::set(self, command),
             Command::RemoveOsd(command) => osd::remove(self, *command),
             Command::RemoveRank(command) => rank::remove(self, *command),
             Command::SplitSubtree(command) => subtree::split(self, command),

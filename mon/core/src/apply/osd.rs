@@ -49,7 +49,7 @@ fn register_new(map: &mut ClusterMap, uuid: [u8; 16], command: &RegisterOsd) -> 
     }
     let id = OsdId(map.next_osd_id);
     map.next_osd_id += 1;
-    let osd = updated_osd(Osd { uuid, ..Osd::default() }, command, 1);
+    let osd = updated_osd(Osd { uuid, holds: command.holds(), ..Osd::default() }, command, 1);
     let replaced: Vec<OsdId> = map.osds_in_place_of(&osd).filter(|(_, old)| !old.up).map(|(old, _)| old).collect();
     map.osds.insert(id, osd);
     // R81: the earlier disk will not return while this one is in its place, so nothing waits for it.

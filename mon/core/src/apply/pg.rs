@@ -193,7 +193,7 @@ pub(super) fn demote_member(map: &mut ClusterMap, command: ConfirmMember) -> App
 pub(super) fn replace_member(map: &mut ClusterMap, command: ReplaceMember) -> Applied {
     let id = PgId { pool: PoolId(command.pool), index: command.index };
     let (from, to) = (OsdId(command.leaving_osd), OsdId(command.joining_osd));
-    let can_join = map.osds.get(&to).is_some_and(|osd| osd.up && osd.takes_data());
+    let can_join = map.osds.get(&to).is_some_and(|osd| osd.up && osd.accepts(map.kind_of_pg(id)));
     let pg = map.pgs.get_mut(&id).ok_or_else(|| CommandError::Unknown(format!("PG {id}")))?;
     // This is a repeated command: the answer to the first one was lost.
     if pg.leaving.contains(&from) && pg.joining.contains(&to) {
@@ -267,5 +267,9 @@ pub(super) fn override_pg(map: &mut ClusterMap, command: OverridePg) -> Applied 
         }
     }
     placement::fill_free_places(map);
+    // R143: the chosen copy may be on the wrong kind of disk.
+    if map.has_kinds_of_disks() {
+        placement::empty_osds(map);
+    }
     Ok(CHANGED)
 }

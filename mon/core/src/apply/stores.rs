@@ -41,6 +41,10 @@ pub(super) fn set(map: &mut ClusterMap, stores: &Stores) -> Applied {
         map.pgs.insert(id, Pg { is_shared: true, ..Pg::default() });
     }
     placement::place_new_pgs(map);
+    // R143: records that return from the database need their kind of disk again.
+    if map.has_kinds_of_disks() {
+        placement::empty_osds(map);
+    }
     Ok(CHANGED)
 }
 

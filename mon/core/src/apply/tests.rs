@@ -7,6 +7,7 @@ use crate::command::*;
 use crate::invariants;
 use crate::map::{Pg, PgState, PreviousLeaseLength, Subtree};
 
+mod holds;
 mod hosts;
 mod mons;
 mod pgs;

@@ -30,6 +30,9 @@ pub struct RegisterOsd {
     /// Mount point of the file system that contains the data directory.
     #[prost(string, tag = "9")]
     pub mount_point: String,
+    /// The pools for which the disk of a new OSD is meant. A known OSD keeps the value of the map.
+    #[prost(enumeration = "pando_proto::mon::Holds", tag = "10")]
+    pub holds: i32,
 }
 
 /// A process of an OSD or rank, for [`Command::OsdDown`](super::Command::OsdDown) and similar commands.

@@ -59,6 +59,11 @@ impl ClusterMap {
         self.setting_u64(crate::settings::ACL) == 1
     }
 
+    /// True if the OSDs compress what they store (R144).
+    pub fn compresses(&self) -> bool {
+        self.setting_u64(crate::settings::COMPRESSION) == 1
+    }
+
     /// True if this subtree epoch was given to somebody (R2). A fence with another epoch would lock the owner out for
     /// good. All epochs of subtrees that have left the map are accepted.
     pub fn has_granted(&self, subtree: SubtreeId, epoch: u64) -> bool {

@@ -5,7 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::{OsdId, PgId};
 
-use crate::map::{ClusterMap, Pg};
+use crate::holds::PoolKind;
+use crate::map::{ClusterMap, Osd, Pg};
+
+/// Returns the hosts on which such an OSD runs.
+pub(super) fn running_hosts(map: &ClusterMap, counts: impl Fn(&Osd) -> bool) -> BTreeSet<String> {
+    map.osds.values().filter(|osd| osd.up && counts(osd)).map(|osd| osd.host.clone()).collect()
+}
+
+/// True if the PG is on as many hosts as before when an OSD of the host `to` replaces `from`.
+pub(super) fn keeps_hosts(map: &ClusterMap, pg: &Pg, from: OsdId, to: &str) -> bool {
+    let is_shared = |host: &str| pg.members.iter().any(|other| *other != from && map.osds[other].host == host);
+    is_shared(&map.osds[&from].host) || !is_shared(to)
+}
 
 /// Returns the members that have another member of the placement group on their host.
 pub(super) fn crowded_members<'m>(map: &'m ClusterMap, pg: &'m Pg) -> impl Iterator<Item = OsdId> + 'm {
@@ -32,16 +44,17 @@ pub struct Crowding {
 
 /// Returns each host that has several copies of a placement group.
 pub fn crowded_hosts(map: &ClusterMap) -> BTreeMap<&str, Crowding> {
-    let usable = map.osds.values().filter(|osd| osd.up && osd.takes_data());
-    let usable: BTreeSet<&str> = usable.map(|osd| osd.host.as_str()).collect();
+    let usable = PoolKind::ON_DISKS.map(|kind| (kind, running_hosts(map, |osd| osd.accepts(kind))));
+    let usable = BTreeMap::from(usable);
     let host = |osd: &OsdId| map.osds[osd].host.as_str();
     let mut hosts: BTreeMap<&str, Crowding> = BTreeMap::new();
-    for (_, pg) in used_pgs(map) {
+    for (id, pg) in used_pgs(map) {
         // With at most three copies, only one host can have several.
         let Some(crowded) = crowded_members(map, pg).next() else { continue };
         let crowding = hosts.entry(host(&crowded)).or_default();
         crowding.pgs += 1;
-        crowding.movable += usize::from(usable.iter().any(|free| pg.members.iter().all(|osd| host(osd) != *free)));
+        let mut usable = usable.get(&map.kind_of_pg(id)).into_iter().flatten();
+        crowding.movable += usize::from(usable.any(|free| pg.members.iter().all(|osd| host(osd) != *free)));
     }
     hosts
 }
@@ -59,7 +72,7 @@ pub struct StopEffect {
 /// as no copy, because it may lack anything.
 pub fn stop_effect(map: &ClusterMap, stopped: &BTreeSet<OsdId>) -> StopEffect {
     let runs = |osd: &&OsdId| !stopped.contains(osd) && map.osds[osd].up;
-    let has_successor = map.osds.iter().any(|(id, osd)| runs(&id) && osd.takes_data());
+    let has_successor = map.osds.iter().any(|(id, osd)| runs(&id) && osd.is_in_service());
     let mut effect = StopEffect::default();
     for (id, pg) in used_pgs(map) {
         // Any OSD can serve a placement group in the bucket (R52).

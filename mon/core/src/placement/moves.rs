@@ -1,5 +1,5 @@
-//! Moves of placement groups that have all their copies: away from drained OSDs, onto different hosts (R80), and
-//! towards equal loads (R66).
+//! Moves of placement groups that have all their copies: away from drained OSDs, onto different hosts (R80), onto
+//! the right kind of disk (R143), and towards equal loads (R66).
 //!
 //! Only stable PGs take part, so a PG replaces one member at a time. The end of each move starts further ones.
 
@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pando_proto::{OsdId, PgId, PoolId};
 
-use super::hosts::crowded_members;
+use super::hosts::{crowded_members, keeps_hosts, running_hosts};
+use super::kinds::{misplaced_members, move_to_right_kind};
 use super::{Load, Shares, add, choose_among, choose_osd, compare_ratio, is_stable, loads};
 use crate::features::Feature;
 use crate::map::{ClusterMap, Osd, Pg};
@@ -52,7 +53,7 @@ impl Planner {
     fn empty_osds(&mut self, map: &mut ClusterMap) {
         let is_crowded = |pg| crowded_members(map, pg).next().is_some();
         let may_spread = map.supports(Feature::HostSpread) && map.pgs.values().any(is_crowded);
-        if map.osds.values().all(Osd::takes_data) && !may_spread {
+        if map.osds.values().all(Osd::is_in_service) && !may_spread && !map.has_kinds_of_disks() {
             return;
         }
         for pool in map.pools.keys().copied().collect::<Vec<_>>() {
@@ -64,8 +65,8 @@ impl Planner {
     fn plan_needed_moves(&mut self, map: &mut ClusterMap, pool: PoolId) -> (BTreeMap<OsdId, Load>, BTreeSet<PgId>) {
         let mut loads = loads(map, pool);
         let mut needy = BTreeSet::new();
-        let usable = map.osds.values().filter(|osd| osd.up && osd.takes_data() && !osd.is_avoided);
-        let hosts: BTreeSet<String> = usable.map(|osd| osd.host.clone()).collect();
+        let kind = map.kind_of_pool(pool);
+        let hosts = running_hosts(map, |osd| osd.accepts(kind) && !osd.is_avoided);
         for id in stable_pgs(map, pool) {
             let drained = drained_member(map, id);
             let next = match drained {
@@ -73,6 +74,7 @@ impl Planner {
                 None if map.supports(Feature::HostSpread) => move_to_other_host(map, &loads, &hosts, id),
                 None => None,
             };
+            let next = next.or_else(|| move_to_right_kind(map, &loads, id));
             if drained.is_some() || next.is_some() {
                 needy.insert(id);
             }
@@ -88,6 +90,14 @@ impl Planner {
         for pool in map.pools.keys().copied().collect::<Vec<_>>() {
             let (mut loads, needy) =
                 if is_even { self.plan_needed_moves(map, pool) } else { (loads(map, pool), BTreeSet::new()) };
+            // The loads are not final before all copies are on the right kind of disk. A copy could move twice.
+            let is_on_its_way = |(id, pg): (&PgId, &Pg)| {
+                id.pool == pool
+                    && misplaced_members(map, *id).any(|osd| needy.contains(id) || pg.leaving.contains(&osd))
+            };
+            if map.has_kinds_of_disks() && map.pgs.iter().any(is_on_its_way) {
+                continue;
+            }
             let mut movable: BTreeMap<OsdId, Vec<PgId>> = BTreeMap::new();
             for id in stable_pgs(map, pool).into_iter().filter(|id| !needy.contains(id)) {
                 for osd in &map.pgs[&id].members {
@@ -113,7 +123,8 @@ impl Planner {
         movable: &BTreeMap<OsdId, Vec<PgId>>,
     ) -> Option<(PgId, OsdId, OsdId)> {
         let shares = Shares::of(map, pool);
-        let usable = map.osds.iter().filter(|(_, osd)| osd.up && osd.takes_data() && !osd.is_avoided);
+        let kind = map.kind_of_pool(pool);
+        let usable = map.osds.iter().filter(|(_, osd)| osd.up && osd.takes(kind) && !osd.is_avoided);
         let mut osds: Vec<(OsdId, u64, u64)> =
             usable.map(|(id, osd)| (*id, loads[id].pool, shares.share(osd))).collect();
         osds.sort_by(|a, b| compare_ratio(a.1, a.2, b.1, b.2).then(a.0.cmp(&b.0)));
@@ -129,7 +140,8 @@ impl Planner {
             // A small disk without a PG comes first in the order, and must not end the search.
             for (to, ..) in osds.iter().take_while(|to| is_even || helps(from, to)).filter(|to| helps(from, to)) {
                 let pgs = movable.get(&from.0).into_iter().flatten().map(|id| (*id, &map.pgs[id]));
-                let fitting = pgs.filter(|(_, pg)| !pg.members.contains(to) && keeps_hosts(map, pg, from.0, *to));
+                let fitting =
+                    pgs.filter(|(_, pg)| !pg.members.contains(to) && keeps_hosts(map, pg, from.0, &map.osds[to].host));
                 if let Some((id, _)) = fitting.min_by_key(|(id, pg)| (pg.primary() == Some(from.0), *id)) {
                     return Some((id, from.0, *to));
                 }
@@ -145,7 +157,7 @@ fn stable_pgs(map: &ClusterMap, pool: PoolId) -> Vec<PgId> {
 }
 
 fn drained_member(map: &ClusterMap, id: PgId) -> Option<OsdId> {
-    map.pgs[&id].members.iter().copied().find(|osd| !map.osds[osd].takes_data())
+    map.pgs[&id].members.iter().copied().find(|osd| !map.osds[osd].is_in_service())
 }
 
 /// Chooses the OSD that takes the place of a drained member.
@@ -172,20 +184,16 @@ fn move_to_other_host(
     }
     let shares = Shares::of(map, id.pool);
     let share = |osd: &OsdId| shares.share(&map.osds[osd]);
-    let from =
-        crowded_members(map, pg).max_by(|a, b| compare_ratio(loads[a].pool, share(a), loads[b].pool, share(b)))?;
+    let is_misplaced = |osd: &OsdId| misplaced_members(map, id).any(|member| member == *osd);
+    let from = crowded_members(map, pg).max_by(|a, b| {
+        is_misplaced(a).cmp(&is_misplaced(b)).then(compare_ratio(loads[a].pool, share(a), loads[b].pool, share(b)))
+    })?;
     let to = choose_among(map, loads, id, &pg.members, |osd| !osd.is_avoided && !is_used(&osd.host))?;
     Some((id, from, to))
 }
 
-/// True if the PG is on as many hosts as before when `to` replaces `from`.
-fn keeps_hosts(map: &ClusterMap, pg: &Pg, from: OsdId, to: OsdId) -> bool {
-    let host = |osd: OsdId| map.osds[&osd].host.as_str();
-    let is_shared = |osd: OsdId| pg.members.iter().any(|other| *other != from && host(*other) == host(osd));
-    is_shared(from) || !is_shared(to)
-}
-
-/// Starts to replace members that are drained, have weight 0, or share their host with another member.
+/// Starts to replace members that are drained, have weight 0, share their host with another member, or are on the
+/// wrong kind of disk.
 pub(crate) fn empty_osds(map: &mut ClusterMap) {
     Planner::new(map).empty_osds(map);
 }
@@ -197,7 +205,7 @@ pub(crate) fn rebalance(map: &mut ClusterMap) {
 
 /// Returns the moves to an OSD whose sources can keep their copies: each PG, and the OSD's index among its joiners.
 pub fn optional_moves_to(map: &ClusterMap, to: OsdId) -> Vec<(PgId, usize)> {
-    let can_stay = |from: &OsdId| map.osds.get(from).is_some_and(|osd| osd.takes_data() && !osd.is_avoided);
+    let can_stay = |from: &OsdId| map.osds.get(from).is_some_and(|osd| osd.is_in_service() && !osd.is_avoided);
     let optional = |(id, pg): (&PgId, &Pg)| {
         let at = pg.joining.iter().zip(&pg.leaving).position(|(joiner, from)| *joiner == to && can_stay(from))?;
         (!pg.is_shared && pg.absent.is_empty()).then_some((*id, at))
@@ -211,7 +219,16 @@ pub fn remaining_moves(map: &ClusterMap) -> usize {
         return 0;
     }
     let mut future = map.clone();
+    let first_moves = start_all_moves(&mut future);
+    // A group replaces one member at a time, and may have several on the wrong kind of disk.
+    let moving = future.pgs.iter().filter(|(_, pg)| !pg.leaving.is_empty());
+    let later = moving.flat_map(|(id, pg)| misplaced_members(&future, *id).filter(|osd| !pg.leaving.contains(osd)));
+    first_moves + later.count()
+}
+
+/// Starts the next move of each PG, without a limit. Returns the number of all joins.
+pub(super) fn start_all_moves(map: &mut ClusterMap) -> usize {
     let mut planner = Planner { max_joins: usize::MAX, ..Planner::new(map) };
-    planner.rebalance(&mut future);
+    planner.rebalance(map);
     planner.joins.values().sum()
 }

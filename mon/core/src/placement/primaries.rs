@@ -14,7 +14,7 @@ pub fn plan_primaries(map: &ClusterMap) -> Vec<(PgId, OsdId)> {
         for (id, pg) in map.pgs.iter().filter(|(id, pg)| id.pool == pool && is_stable(map, pg, map.pg_size(**id))) {
             let Some((&present, others)) = pg.members.split_first() else { continue };
             let led = |osd: OsdId| loads[&osd].primaries;
-            let candidates = others.iter().copied().filter(|osd| map.osds[osd].takes_data());
+            let candidates = others.iter().copied().filter(|osd| map.osds[osd].takes(map.kind_of_pg(*id)));
             let least = candidates.min_by(|a, b| compare_ratio(led(*a) + 1, weight(*a), led(*b) + 1, weight(*b)));
             // Each change pauses the placement group for a moment, so a difference of two is left alone.
             let helps =

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use pando_cluster_map::{ClusterMap, Osd, PgState, placement, scrub_time, settings};
 use pando_mon_client::{Daemon, MIN_REPORTED_WAIT};
+use pando_proto::mon::Holds;
 use pando_proto::{OsdId, PgId};
 use pando_rpc::rough_duration;
 
 use super::health::names;
+use super::kinds;
 use super::status::{is_full, pgs_in_state};
 use crate::input::Status;
 use crate::restarts::LOOP_RESTARTS;
@@ -33,6 +35,10 @@ pub(super) fn of_pgs(map: &ClusterMap) -> Vec<String> {
     if map.pgs.values().any(|pg| pg.members.is_empty()) {
         let up = map.osds.values().filter(|osd| osd.up).count();
         let expected = map.expected_osds;
+        let waiting = kinds::waiting_pools(map);
+        if !waiting.is_empty() {
+            return waiting;
+        }
         return vec![format!(
             "no data can be stored yet: {up} of {expected} OSDs are up, placement groups get their members when all are"
         )];
@@ -49,7 +55,7 @@ pub(super) fn of_pgs(map: &ClusterMap) -> Vec<String> {
     } else if down.iter().any(|id| !map.pgs[id].joining.is_empty()) {
         "wait for recovery".to_owned()
     } else {
-        "start further OSDs".to_owned()
+        format!("start {}", kinds::further_osds(map, down.iter().copied()))
     };
     let mut warning = format!("{} placement groups take no writes: {needed}", down.len());
     let unserved: Vec<_> = down.iter().filter(|id| map.primary(**id).is_none() && !map.pgs[id].is_shared).collect();
@@ -81,7 +87,7 @@ pub(super) fn of_osds(map: &ClusterMap, known: &Status) -> Vec<String> {
         if !osd.up {
             warnings.push(format!("{id} ({address} on {host}) is down: {}", down_advice(map, known, *id, osd)));
         } else if known.disks.get(id).is_some_and(is_full) {
-            warnings.push(format!("{id} is full and takes deletes only: {CURE_FOR_SPACE}"));
+            warnings.push(format!("{id} is full and takes deletes only{}", kinds::cure_for_space(osd)));
         }
     }
     warnings
@@ -103,10 +109,18 @@ fn down_advice(map: &ClusterMap, known: &Status, id: OsdId, osd: &Osd) -> String
         format!("start it, because placement groups wait for it; if its disk is lost, run `pando osd lost {number}`")
     } else if map.pgs.iter().any(|(pg_id, pg)| pg.absent.contains(&id) && map.primary(*pg_id).is_none()) {
         "start it, because it may have the newest copies that are left".to_owned()
-    } else if map.pgs.values().any(|pg| pg.absent.contains(&id)) {
-        let minutes = map.setting_u64(settings::DOWN_OUT_MILLIS).div_ceil(60_000);
+    } else if osd.holds == Holds::Data
+        && map.pgs.values().any(|pg| pg.absent.contains(&id))
+        && !placement::can_replace(map, id)
+    {
         format!(
-            "start it; after {minutes} minutes other OSDs take its places, or at once after `pando osd rm {number}` if \
+            "start it, because no other OSD can take its data; if its disk is lost, run `pando osd rm {number}`, and start a new OSD that holds data on {}",
+            osd.host
+        )
+    } else if map.pgs.values().any(|pg| pg.absent.contains(&id)) {
+        let time = rough_duration(std::time::Duration::from_millis(map.setting_u64(settings::DOWN_OUT_MILLIS)));
+        format!(
+            "start it; after {time} other OSDs take its places, or at once after `pando osd rm {number}` if \
              its disk is lost"
         )
     } else {
@@ -121,8 +135,12 @@ pub(super) fn of_hosts(map: &ClusterMap) -> Vec<String> {
     if hosts.len() < 2 {
         return Vec::new();
     }
+    // Metadata would move to any disk of a further host.
+    let lacks_data_disk = map.has_kinds_of_disks() && kinds::shares_hosts(map, pando_cluster_map::PoolKind::Data);
     let warning = |(host, placement::Crowding { pgs, movable })| {
-        let cure = if movable < pgs {
+        let cure = if movable < pgs && lacks_data_disk {
+            "start an OSD that holds data on a further host"
+        } else if movable < pgs {
             "start an OSD on a further host"
         } else if !map.supports(pando_cluster_map::Feature::HostSpread) {
             "they move to other hosts when all daemons are updated"
@@ -136,9 +154,13 @@ pub(super) fn of_hosts(map: &ClusterMap) -> Vec<String> {
     placement::crowded_hosts(map).into_iter().map(warning).collect()
 }
 
-/// Names the disks that have far less room left than the others, and so will be the first to refuse writes.
-fn filling_faster(map: &ClusterMap, known: &Status) -> Option<String> {
-    let used = known.disks.iter().filter(|(id, _)| map.osds.get(id).is_some_and(|osd| osd.up && osd.takes_data()));
+/// Names the disks that have far less room left than the others of their kind, and so will be the first to refuse
+/// writes.
+fn filling_faster(map: &ClusterMap, known: &Status, holds: Holds) -> Option<String> {
+    let used = known
+        .disks
+        .iter()
+        .filter(|(id, _)| map.osds.get(id).is_some_and(|osd| osd.up && osd.is_in_service() && osd.holds == holds));
     let free_percent = used
         .filter_map(|(id, disk)| Some((disk.writable_bytes.saturating_mul(100).checked_div(disk.total_bytes)?, *id)));
     let mut disks: Vec<(u64, OsdId)> = free_percent.collect();
@@ -160,10 +182,13 @@ pub(super) fn advice(map: &ClusterMap, known: &Status) -> Vec<String> {
     let disks = || known.disks.iter().filter(|(id, _)| map.osds.get(id).is_some_and(|osd| osd.up));
     let nearly_full = disks().filter(|(_, disk)| disk.writable_bytes > 0).filter_map(|(id, disk)| {
         let percent = disk.used_bytes.saturating_mul(100).checked_div(disk.total_bytes)?;
-        (percent >= NEARLY_FULL_PERCENT).then(|| format!("the disk of {id} is {percent} % full: {CURE_FOR_SPACE}"))
+        (percent >= NEARLY_FULL_PERCENT)
+            .then(|| format!("the disk of {id} is {percent} % full{}", kinds::cure_for_space(&map.osds[id])))
     });
     let mut advice: Vec<String> = nearly_full.collect();
-    advice.extend(filling_faster(map, known));
+    advice.extend(
+        [Holds::All, Holds::Metadata, Holds::Data].into_iter().filter_map(|holds| filling_faster(map, known, holds)),
+    );
     let interval = std::time::Duration::from_millis(map.setting_u64(settings::SCRUB_INTERVAL_MILLIS));
     let passes = disks().map(|(id, disk)| (scrub_time(map, *id, disk.held_bytes), *id));
     let slow: Vec<_> = passes.filter(|(time, _)| !interval.is_zero() && *time > interval).collect();

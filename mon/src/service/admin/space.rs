@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use pando_cluster_map::{ClusterMap, Osd, placement};
-use pando_proto::OsdId;
-use pando_proto::mon::DiskUsage;
+use pando_cluster_map::{ClusterMap, Osd, PoolKind, placement};
+use pando_proto::ids::METADATA_POOL;
+use pando_proto::mon::{DiskUsage, Holds, PoolOutlook};
+use pando_proto::{OsdId, PoolId};
 
 /// Free space that is shown for a bucket, which has no size.
 const BUCKET_BYTES: u64 = 1 << 50;
+/// A metadata pool with disks of its own limits the space of the cluster when fewer bytes fit into it. Mounts shrink
+/// their logs from this free space on, so that these fit into the reserve of a full disk (R42).
+const LOW_METADATA_BYTES: u64 = 4 << 30;
 
 /// Space of all OSDs. A disk that several OSDs share counts once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,7 +27,7 @@ pub(super) struct Space {
 /// One disk with all its OSDs.
 struct Disk {
     writable_bytes: u64,
-    /// Number of copies of data placement groups that belong on this disk.
+    /// Number of copies of the pool's placement groups that belong on this disk.
     members: u64,
     /// One of the OSDs is up. Its report replaces the old reports of the others.
     is_up: bool,
@@ -35,8 +39,19 @@ impl Space {
     ///
     /// The copies on an OSD that is down count too, because the OSD gets all new data when it returns.
     pub fn of(map: &ClusterMap, disks: &BTreeMap<OsdId, DiskUsage>) -> Self {
-        let data = map.data_pool();
-        let loads = placement::loads(map, data);
+        let mut space = Self::for_pool(map, disks, map.data_pool());
+        if map.has_kinds_of_disks() && map.kind_of_pool(METADATA_POOL) == PoolKind::Metadata {
+            let metadata_bytes = Self::for_pool(map, disks, METADATA_POOL).writable_bytes;
+            if metadata_bytes < LOW_METADATA_BYTES {
+                space.writable_bytes = space.writable_bytes.min(metadata_bytes);
+            }
+        }
+        space
+    }
+
+    /// Adds up the space for files that go into one pool.
+    fn for_pool(map: &ClusterMap, disks: &BTreeMap<OsdId, DiskUsage>, pool: PoolId) -> Self {
+        let loads = placement::loads(map, pool);
         let mut space = Self::default();
         let mut known: BTreeMap<u64, Disk> = BTreeMap::new();
         for (id, osd) in &map.osds {
@@ -52,7 +67,7 @@ impl Space {
             }
             disk.members += loads.get(id).map_or(0, |load| load.pool);
         }
-        if map.stores.data_in_bucket {
+        if map.stores.data_in_bucket && pool != METADATA_POOL {
             return Self { free_bytes: BUCKET_BYTES, writable_bytes: BUCKET_BYTES, ..space };
         }
         if !known.values().any(|disk| disk.is_up) {
@@ -62,10 +77,31 @@ impl Space {
             known.values().filter(|disk| disk.is_up).fold(0, |sum, disk| disk.writable_bytes.saturating_add(sum));
         // Files are spread evenly over the placement groups. A disk with `members` copies gets this share of each new
         // byte.
-        let groups = map.pools.get(&data).map_or(0, |pool| u64::from(pool.pg_count));
+        let groups = map.pools.get(&pool).map_or(0, |pool| u64::from(pool.pg_count));
         let until_full = |disk: &Disk| disk.writable_bytes.saturating_mul(groups) / disk.members;
         space.writable_bytes = known.values().filter(|disk| disk.members > 0).map(until_full).min().unwrap_or(0);
         space
+    }
+}
+
+/// Adds the space of a pool to its outlook, if the pools have different disks (R143).
+pub(super) fn of_pool(map: &ClusterMap, disks: &BTreeMap<OsdId, DiskUsage>, outlook: &PoolOutlook) -> PoolOutlook {
+    let pool = PoolId(outlook.pool);
+    // A pool that waits for its first disk is not full.
+    let is_placed = map.pgs.get(&pando_proto::PgId { pool, index: 0 }).is_some_and(|pg| pg.config > 0);
+    if !map.has_kinds_of_disks() || !is_placed {
+        return outlook.clone();
+    }
+    let used = disks.iter().filter_map(|(id, disk)| {
+        // An engine that cannot tell the pools apart has mostly objects, unless its disk is meant for metadata.
+        let guess = if map.osds.get(id)?.holds == Holds::Metadata { 0 } else { disk.held_bytes };
+        let object_bytes = disk.object_bytes.unwrap_or(guess);
+        Some(if pool == METADATA_POOL { disk.held_bytes.saturating_sub(object_bytes) } else { object_bytes })
+    });
+    PoolOutlook {
+        used_bytes: Some(used.fold(0, u64::saturating_add)),
+        writable_bytes: Some(Space::for_pool(map, disks, pool).writable_bytes),
+        ..outlook.clone()
     }
 }
 
@@ -111,6 +147,7 @@ mod tests {
             held_bytes: GIB,
             writable_bytes: writable[at],
             disk_id: disk_ids[at],
+            ..DiskUsage::default()
         };
         (0..3).map(|at| (OsdId(at as u32 + 1), usage(at))).collect()
     }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::reachability::Reporter;
-use pando_cluster_map::{ClusterMap, Mon, Pg, PgState, placement};
+use pando_cluster_map::{ClusterMap, Mon, Pg, PgState, PoolKind, placement};
 use pando_mon_client::Daemon;
 use pando_proto::{Error, OsdId, PgId, mon};
 
 use super::schedules::{self, Schedules};
-use super::space::Space;
-use super::{access, activity, directories, health, jobs, osd_warnings};
+use super::space::{self, Space};
+use super::{access, activity, directories, health, jobs, kinds, osd_warnings};
 use crate::input::{Input, MonStates, Status};
 use crate::node::Leadership;
 
@@ -93,6 +93,7 @@ fn status(
         warnings: [
             health.problems.clone(),
             osd_warnings::advice(map, known),
+            kinds::advice(map),
             store_warnings(&advice),
             access::warnings(map, &known.versions),
         ]
@@ -105,7 +106,12 @@ fn status(
         bucket_reports,
         pgs_to_upload: map.pgs.keys().filter(|id| map.needs_upload(**id)).count() as u32,
         scrub: Some(known.storage.scrub.clone()),
-        pools: known.storage.pools.clone(),
+        pools: known.storage.pools.iter().map(|pool| space::of_pool(map, &known.disks, pool)).collect(),
+        saved_bytes: known.disks.values().map(|disk| disk.saved_bytes).fold(0, u64::saturating_add),
+        misplaced_copies: PoolKind::ON_DISKS
+            .iter()
+            .map(|kind| placement::misplacement(map, *kind).count() as u32)
+            .sum(),
         jobs,
         voting_mons: known.mons.voters.iter().copied().collect(),
     }
@@ -175,7 +181,8 @@ fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
     let degraded = pgs_in_state(map, PgState::Degraded).count();
     if degraded > 0 {
         let is_awaited = map.pgs.values().any(|pg| !pg.absent.is_empty() || !pg.joining.is_empty());
-        let end = if is_awaited { "their OSDs are back" } else { "further OSDs are started" };
+        let further = kinds::further_osds(map, pgs_in_state(map, PgState::Degraded));
+        let end = if is_awaited { "their OSDs are back".to_owned() } else { format!("{further} are started") };
         warnings.push(format!("{degraded} placement groups have fewer copies than wanted until {end}"));
     }
     warnings.extend(osd_warnings::of_hosts(map));

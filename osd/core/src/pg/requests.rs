@@ -160,7 +160,7 @@ impl Pg {
             return self.reply(token, Err(error));
         }
         let access = self.sessions.check_write(mutation.session, mutation.token);
-        let full = self.fullness() != Fullness::NotFull;
+        let fullness = self.fullness();
         let next_client_id = self.sessions.next_client_id;
         let durable = self.durable;
         let Some(primary) = self.primary() else { return };
@@ -183,15 +183,15 @@ impl Pg {
         {
             return self.reply(token, Err(error));
         }
-        if full && matches!(mutation.kind, crate::MutationKind::Write { .. }) {
-            return self.reply(token, Err(Error::no_space()));
+        if lacks_space(&mutation.kind, header.map_or(0, |header| header.size), fullness) {
+            return self.reply(token, Err(Error::no_space_for_data()));
         }
         if let Some(header) =
             header.filter(|header| !mutation.is_empty() && object::must_keep(*header, mutation.generation))
         {
             // I9: a hole needs a copy, and frees nothing. A rank refuses such a truncation before it begins.
             let reply = match mutation.kind {
-                crate::MutationKind::Zero { .. } if full => Err(Error::no_space()),
+                crate::MutationKind::Zero { .. } if fullness != Fullness::NotFull => Err(Error::no_space_for_data()),
                 _ => object::check_read_generation(Some(header), mutation.generation)
                     .map(|()| Reply::KeepFirst(mutation.object, header.generation)),
             };
@@ -346,6 +346,23 @@ fn written_fence(change: &Change) -> Option<(SubtreeId, Fence)> {
 /// disk (I9).
 fn needs_space(batch: &Batch) -> bool {
     !batch.uses_reserve && batch.changes.iter().any(|change| matches!(change, Change::Put { .. }))
+}
+
+/// Returns whether a disk is too full for a change of an object (I9).
+fn lacks_space(kind: &crate::MutationKind, object_bytes: u64, fullness: Fullness) -> bool {
+    const PAGE_BYTES: u64 = 4096;
+    /// A hole of this length frees more than its two ends can take.
+    const LARGE_HOLE_BYTES: u64 = 256 << 10;
+    match *kind {
+        crate::MutationKind::Write { .. } => fullness != Fullness::NotFull,
+        // R144: the rest of a compressed page needs a new one. Many such holes would take the space of the deletes.
+        // A hole at the start of an object may be the end of a large one, and one at its end is a truncation.
+        crate::MutationKind::Zero { offset: offset @ 1.., length: length @ 1..LARGE_HOLE_BYTES } => {
+            let end = offset.saturating_add(length);
+            fullness == Fullness::Exhausted && end < object_bytes && !end.is_multiple_of(PAGE_BYTES)
+        }
+        _ => false,
+    }
 }
 
 pub(super) fn window_full() -> Error {

@@ -1,5 +1,6 @@
 //! The loop of a [`GroupCommit`](super::GroupCommit), on a thread or on a task.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -7,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
 
+use super::packers::Packed;
 use super::{CommitError, GroupState, Outcome, Queue, Waiting};
 use crate::{Engine, EngineError, Transaction};
 
@@ -84,12 +86,7 @@ pub(super) fn thread(group: &GroupState, engine: Arc<dyn Engine>, outcomes: &mps
             // Closing the queue ends the pause.
             group.work.wait_for(&mut queue, FULL_RETRY_DELAY);
         }
-        // Only one commit runs at a time, and the runtime may be making one in place.
-        while queue.committing_since.is_some() || queue.waiting.is_empty() && !queue.closed {
-            group.work.wait(&mut queue);
-        }
-        // After the wait, an empty queue is a closed one.
-        let Some(batch) = take(&mut queue, group) else { break };
+        let Some(batch) = wait_for_batch(&mut queue, group) else { break };
         queue.committing_since = Some(Instant::now());
         drop(queue);
         let outcomes_of_batch = commit_alone(group, &*engine, batch);
@@ -100,6 +97,20 @@ pub(super) fn thread(group: &GroupState, engine: Arc<dyn Engine>, outcomes: &mps
         }
     }
     end(group, engine);
+}
+
+/// Returns the next batch, or `None` when a closed queue is empty.
+fn wait_for_batch(queue: &mut parking_lot::MutexGuard<'_, Queue>, group: &GroupState) -> Option<Batch> {
+    loop {
+        // Only one commit runs at a time, and the runtime may be making one in place.
+        if queue.committing_since.is_none() {
+            let batch = take(queue, group);
+            if batch.is_some() || queue.closed && queue.waiting.is_empty() {
+                return batch;
+            }
+        }
+        group.work.wait(queue);
+    }
 }
 
 /// The loop on a task, for simulation.
@@ -132,6 +143,8 @@ pub(super) async fn task(group: Arc<GroupState>, engine: Arc<dyn Engine>, sync_l
 struct Batch {
     transactions: Vec<Transaction>,
     waiters: Vec<oneshot::Sender<Outcome>>,
+    /// The compressed writes of each transaction.
+    packed: Vec<Option<Packed>>,
     bytes: usize,
 }
 
@@ -141,7 +154,15 @@ fn take(queue: &mut Queue, group: &GroupState) -> Option<Batch> {
     let mut batch = Batch::default();
     let most = if queue.is_full && !queue.repeats_batch { 1 } else { group.limits.batch_transactions.max(1) };
     let mut deleted_objects = 0;
-    while let Some(next) = queue.waiting.front() {
+    // A transaction that is being compressed stays in the queue, with all later ones of its PG.
+    let mut held_pgs = BTreeSet::new();
+    let mut held = 0;
+    while let Some(next) = queue.waiting.get(held) {
+        if held_pgs.contains(&next.transaction.pg) || !next.is_ready() {
+            held_pgs.insert(next.transaction.pg);
+            held += 1;
+            continue;
+        }
         deleted_objects += next.transaction.deleted_objects();
         let full = batch.transactions.len() >= most
             || batch.bytes + next.bytes > group.limits.batch_bytes
@@ -149,11 +170,12 @@ fn take(queue: &mut Queue, group: &GroupState) -> Option<Batch> {
         if full && !batch.transactions.is_empty() {
             break;
         }
-        let Some(next) = queue.waiting.pop_front() else { break };
+        let Some(next) = queue.waiting.remove(held) else { break };
         queue.bytes -= next.bytes;
         batch.bytes += next.bytes;
         batch.transactions.push(next.transaction);
         batch.waiters.push(next.done);
+        batch.packed.push(next.packed);
     }
     if batch.transactions.is_empty() {
         return None;
@@ -187,7 +209,7 @@ fn commit(group: &GroupState, engine: &dyn Engine, mut batch: Batch) -> Outcomes
     if has_damaged_pg {
         return commit_individually(group, engine, batch);
     }
-    match commit_transactions(group, engine, &batch.transactions, batch.bytes) {
+    match commit_transactions(group, engine, &batch.transactions, &batch.packed, batch.bytes) {
         // Nothing was written, and the error does not name the transaction that has caused it.
         Err(CommitError::Damaged(_)) => commit_individually(group, engine, batch),
         Err(CommitError::Failed(EngineError::Full)) if requeue(group, engine, &mut batch) => Outcomes(Vec::new()),
@@ -204,7 +226,7 @@ fn commit_individually(group: &GroupState, engine: &dyn Engine, mut batch: Batch
         let known = group.lock().damaged.get(&pg).cloned();
         let outcome = match known {
             Some(error) => Err(CommitError::Damaged(error)),
-            None => commit_transactions(group, engine, std::slice::from_ref(transaction), bytes),
+            None => commit_transactions(group, engine, std::slice::from_ref(transaction), &batch.packed[..1], bytes),
         };
         if outcome == Err(CommitError::Failed(EngineError::Full)) && requeue(group, engine, &mut batch) {
             break;
@@ -213,6 +235,7 @@ fn commit_individually(group: &GroupState, engine: &dyn Engine, mut batch: Batch
             group.lock().damaged.insert(pg, error.clone());
         }
         batch.transactions.remove(0);
+        batch.packed.remove(0);
         done.push((batch.waiters.remove(0), outcome));
     }
     Outcomes(done)
@@ -236,21 +259,30 @@ fn requeue(group: &GroupState, engine: &dyn Engine, batch: &mut Batch) -> bool {
         group.room.notify_waiters();
     }
     // The last transaction returns first, so that the queue has its old order.
-    for (transaction, done) in batch.transactions.drain(..).zip(batch.waiters.drain(..)).rev() {
+    for ((transaction, done), packed) in
+        batch.transactions.drain(..).zip(batch.waiters.drain(..)).zip(batch.packed.drain(..)).rev()
+    {
         let bytes = transaction.bytes();
         queue.bytes += bytes;
-        queue.waiting.push_front(Waiting { transaction, bytes, done });
+        queue.waiting.push_front(Waiting { transaction, bytes, done, packed });
     }
     true
 }
 
 /// Makes one commit of the engine. `Damaged` means that nothing was done, and the queue continues.
-fn commit_transactions(group: &GroupState, engine: &dyn Engine, transactions: &[Transaction], bytes: usize) -> Outcome {
+fn commit_transactions(
+    group: &GroupState,
+    engine: &dyn Engine,
+    transactions: &[Transaction],
+    packed: &[Option<Packed>],
+    bytes: usize,
+) -> Outcome {
     if let Some(error) = group.lock().poisoned.clone() {
         return Err(CommitError::Poisoned(error));
     }
+    let packed: Vec<_> = packed.iter().flatten().filter_map(|it| it.get()).flatten().cloned().collect();
     // A panic of the engine is a failed commit, so that the waiting callers get an error.
-    let result = catch_unwind(AssertUnwindSafe(|| engine.commit(transactions)))
+    let result = catch_unwind(AssertUnwindSafe(|| engine.commit_packed(transactions, &packed)))
         .unwrap_or_else(|_| Err(EngineError::Io("the storage engine panicked".to_owned())));
     match result {
         Ok(()) => {
@@ -289,4 +321,28 @@ fn end(group: &GroupState, engine: Arc<dyn Engine>) {
     drop(engine);
     group.lock().ended = true;
     group.room.notify_waiters();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn r144_only_its_own_pg_waits_for_the_compression_of_a_transaction() {
+        let group = GroupState::new(Default::default(), Default::default());
+        let mut queue = group.lock();
+        let unfinished = Packed::default();
+        for (bytes, index, packed) in
+            [(1, 1, None), (2, 1, Some(unfinished.clone())), (4, 2, None), (8, 1, None), (16, 2, None)]
+        {
+            let transaction =
+                Transaction { pg: pando_proto::PgId { index, ..crate::SAVED_MAP_PG }, changes: Vec::new() };
+            queue.bytes += bytes;
+            queue.waiting.push_back(Waiting { transaction, bytes, done: oneshot::channel().0, packed });
+        }
+        let mut next = || take(&mut queue, &group).map(|batch| batch.bytes);
+        assert_eq!([next(), next()], [Some(1 + 4 + 16), None]);
+        unfinished.set(Vec::new()).unwrap();
+        assert_eq!([next(), next()], [Some(2 + 8), None]);
+    }
 }

@@ -6,12 +6,14 @@
 //! - A large write gets new addresses. Its pages are written and synced before the commit of the index.
 //! - A small write is a part of the log entry. Later it is written into the segment, over the old page if there is one.
 //! - A commit lists the addresses that it frees. Later they become holes, and a segment without pages is deleted.
+//! - With compression, up to 16 pages of a large write become one *frame*, which takes fewer addresses. See `frames`.
 //! - The bodies of small files have pages too, at addresses of their own. See `bodies`.
 //!
 //! Directories of formats 1 and 2 have blocks of 16 KiB in the tree. A block stays there until one of its pages changes.
 
 mod allocator;
 mod bodies;
+mod frames;
 mod keys;
 mod plan;
 mod readers;

@@ -5,6 +5,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use super::page_supply::PageSupply;
 use super::pending::{ChangeSet, Pending};
 use super::sealed::{SealedChange, SealedChanges};
 use crate::format::Space;
-use crate::{Engine as _, EngineError};
+use crate::{Compression, Engine as _, EngineError};
 
 /// The pause between two attempts to write to a full disk.
 const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -50,6 +51,10 @@ pub(super) struct BufferedTree {
     pub tree: Tree,
     /// The segments have the pages of the objects and of the bodies.
     pub segments: Segments,
+    /// The switch says whether new bodies and objects are compressed.
+    pub compression: Compression,
+    /// The bytes that compression saves in bodies, for callers that must not wait for a batch.
+    pub saved_body_bytes: AtomicU64,
     /// The pages of bodies. The holder of the lock writes one batch into the tree, and holds neither `pending` nor
     /// `progress`.
     bodies: Mutex<PageSupply>,
@@ -65,7 +70,13 @@ pub(super) struct BufferedTree {
 
 impl BufferedTree {
     /// Creates the state after a start, with the changes that only the log has.
-    pub fn new(tree: Tree, segments: Segments, bodies: Allocator, pending: Pending) -> Result<Self, EngineError> {
+    pub fn new(
+        tree: Tree,
+        segments: Segments,
+        bodies: Allocator,
+        pending: Pending,
+        compression: Compression,
+    ) -> Result<Self, EngineError> {
         let progress = FlushProgress {
             requested: pending.newest.log_number,
             written: tree.log_number()?,
@@ -77,6 +88,8 @@ impl BufferedTree {
         Ok(Self {
             tree,
             segments,
+            compression,
+            saved_body_bytes: AtomicU64::new(bodies.saved_bytes),
             bodies: Mutex::new(PageSupply::new(bodies)),
             freed: Mutex::new(freed),
             pending: RwLock::new(pending),
@@ -174,10 +187,13 @@ impl BufferedTree {
         }
         let mut supply = self.bodies.lock();
         supply.check()?;
-        let plan = BodyPlan::new(changes.iter().copied(), supply.allocator, |key| self.tree.stored_record(key));
+        let plan = BodyPlan::new(changes.iter().copied(), supply.allocator, self.compression.is_on(), |key| {
+            self.tree.stored_record(key)
+        });
         supply.write(&self.tree, &self.segments, plan.allocator, &plan.pages)?;
         let outcome = self.tree.apply(plan.changes.iter(), replaced_bytes, log_number);
         supply.settle(&self.tree, plan.allocator, outcome)?;
+        self.saved_body_bytes.store(plan.allocator.saved_bytes, Ordering::Relaxed);
         // The log names no page of a body, so these pages are free at once.
         self.add_freed(FreedPages::among(plan.changes[changes.len()..].iter()));
         Ok(())

@@ -35,6 +35,11 @@ impl CommitWriter {
         self.log.file_bytes()
     }
 
+    /// Returns the bytes that compression saves in objects.
+    pub fn saved_bytes(&self) -> u64 {
+        self.supply.allocator.saved_bytes
+    }
+
     /// Returns true if the last commit has failed, and may be in the log all the same.
     pub fn is_in_doubt(&self) -> bool {
         self.log.is_in_doubt()

@@ -100,7 +100,7 @@ mod tests {
             former.put(b"x", b"1").await.unwrap();
             if is_in_table { flush_table(&former).await } else { former.flush().await }.unwrap();
 
-            let engine = SlateEngine::open(store, "db".into(), Shutdown::default()).await.unwrap();
+            let engine = SlateEngine::open(store, "db".into(), false, Shutdown::default()).await.unwrap();
             engine.db.put(b"y", b"2").await.unwrap();
             flush_table(&engine.db).await.unwrap();
             assert_eq!(engine.db.get(b"x").await.unwrap().unwrap(), "1");

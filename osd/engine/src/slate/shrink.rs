@@ -144,7 +144,7 @@ mod tests {
     const OBJECT_BYTES: usize = 1 << 20;
 
     async fn open(store: &Arc<dyn ObjectStore>, idle_time: Duration) -> Arc<SlateEngine> {
-        let mut settings = settings(MOMENT);
+        let mut settings = settings(MOMENT, false);
         settings.compactor_options.as_mut().unwrap().checkpoint_lifetime = 10 * MOMENT;
         let often =
             Some(GarbageCollectorDirectoryOptions { interval: Some(MOMENT), min_age: 10 * MOMENT, dry_run: false });

@@ -21,7 +21,7 @@ const OVERWRITTEN_BYTES: usize = 40_000;
 const MADE_ONCE_BYTES: usize = 100_000;
 
 fn pattern(number: u64, bytes: usize) -> Vec<u8> {
-    number.to_be_bytes().iter().copied().cycle().take(bytes).collect()
+    pando_test_support::half_noise(number as usize, bytes)
 }
 
 fn key(number: u64) -> Vec<u8> {
@@ -67,6 +67,7 @@ fn child() {
     let mut number = last(&*engine);
     let mut out = std::io::stdout();
     loop {
+        engine.compression().unwrap_or_default().set(number % 5 < 3);
         engine.commit(&transactions(number)).unwrap();
         number += 3;
         writeln!(out, "\nacknowledged {number}").unwrap();

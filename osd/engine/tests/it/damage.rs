@@ -41,6 +41,7 @@ fn store() -> Store {
     let mut store = Store::new(EngineKind::Fjall);
     for round in 0..ROUNDS {
         for number in 0..COUNT {
+            store.options.compression.set((number + round) % 2 == 0);
             store.commit(vec![put(&[b'k', number], &[round; 700]), write(object(number.into()), 0, &[round; 20_000])]);
         }
         store.close();

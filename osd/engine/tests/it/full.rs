@@ -34,19 +34,31 @@ enum Kind {
     Objects,
     Records,
     Bodies,
+    /// Objects and bodies in turn, which compression halves.
+    Compressible,
 }
 
 impl Kind {
-    fn put(self, number: u64) -> Vec<Change> {
-        let data = random_mib(number);
+    fn of(self, number: u64) -> Self {
         match self {
+            Self::Compressible if !number.is_multiple_of(7) => Self::Objects,
+            _ => self,
+        }
+    }
+
+    fn put(self, number: u64) -> Vec<Change> {
+        let data = match self {
+            Self::Compressible => pando_test_support::half_noise(number as usize, MIB as usize),
+            _ => random_mib(number),
+        };
+        match self.of(number) {
             Self::Objects => vec![write(object(number), 0, &data)],
             _ => data.chunks(4096).zip(self.keys(number)).map(|(value, key)| put(&key, value)).collect(),
         }
     }
 
     fn delete(self, number: u64) -> Vec<Change> {
-        match self {
+        match self.of(number) {
             Self::Objects => vec![Change::Forget { object: object(number) }],
             _ => self.keys(number).map(|key| Change::Delete { key: key.into() }).collect(),
         }
@@ -55,7 +67,7 @@ impl Kind {
     /// Returns the keys of a MiB, which are spread over the whole placement group.
     fn keys(self, number: u64) -> impl Iterator<Item = Vec<u8>> {
         (0..256).map(move |part| match self {
-            Self::Bodies => body_key(256 * number + part).into(),
+            Self::Bodies | Self::Compressible => body_key(256 * number + part).into(),
             _ => format!("{part:03}/{number}").into_bytes(),
         })
     }
@@ -90,7 +102,7 @@ fn delete_all(mib: u64, kind: Kind, restart: Restart) {
             // Only directory format 1 keeps objects in the tree.
             Kind::Objects => (Arc::new(Tree::open(&disk.path().join("fjall"), &options).unwrap()), None),
             // fjall's merges of records may fill the disk. An OSD then opens the tree again.
-            Kind::Records | Kind::Bodies => {
+            Kind::Records | Kind::Bodies | Kind::Compressible => {
                 let (engine, directory) = engine::open(EngineKind::Fjall, disk.path(), &options).unwrap();
                 (engine, Some(directory))
             }
@@ -149,6 +161,7 @@ fn run_full(kind: Kind) {
     let (engine, _directory) = engine::open(EngineKind::Fjall, disk.path(), &EngineOptions::default()).unwrap();
     let mut count = 0;
     loop {
+        engine.compression().unwrap().set(matches!(kind, Kind::Compressible) && count % 5 > 0);
         match engine.commit(&[transaction(kind.put(count))]) {
             Ok(()) => count += 1,
             Err(EngineError::Full) => break,
@@ -181,6 +194,12 @@ fn i9_the_engine_survives_a_disk_full_of_objects() {
 #[ignore = "slow: .ci/run runs it"]
 fn i9_the_engine_survives_a_disk_full_of_bodies() {
     run_full(Kind::Bodies);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn i9_the_engine_survives_a_disk_full_of_compressed_data() {
+    run_full(Kind::Compressible);
 }
 
 #[test]

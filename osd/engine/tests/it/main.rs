@@ -4,6 +4,7 @@ mod bodies;
 #[cfg(feature = "s3")]
 mod bucket;
 mod commit;
+mod compression;
 mod corruption;
 mod crash;
 mod damage;

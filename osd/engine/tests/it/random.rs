@@ -16,6 +16,7 @@ enum Step {
     Commit(Vec<Transaction>),
     Reopen,
     Crash,
+    SwitchCompression,
 }
 
 fn key() -> impl Strategy<Value = Bytes> {
@@ -69,8 +70,8 @@ fn transaction() -> impl Strategy<Value = Transaction> {
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     vec(
-        prop_oneof![4 => vec(transaction(), 1..4).prop_map(Step::Commit), 1 => Just(Step::Reopen), 1 => Just(Step::Crash)],
-        1..10,
+        prop_oneof![4 => vec(transaction(), 1..4).prop_map(Step::Commit), 1 => Just(Step::Reopen), 1 => Just(Step::Crash), 2 => Just(Step::SwitchCompression)],
+        1..13,
     )
 }
 
@@ -103,6 +104,7 @@ fn run_from(mut store: Store, mut model: Model, steps: Vec<Step>) {
             }
             Step::Reopen => store.reopen(),
             Step::Crash => store.crash(),
+            Step::SwitchCompression => store.options.compression.set(!store.options.compression.is_on()),
         }
         model.compare(&**store.engine());
     }

@@ -13,18 +13,28 @@ use tempfile::TempDir;
 pub const PG: PgId = PgId { pool: PoolId(2), index: 5 };
 pub const OTHER_PG: PgId = PgId { pool: PoolId(1), index: u32::MAX };
 
+type OpenInBucket = dyn Fn(bool) -> Arc<dyn Engine>;
+
 pub struct Store {
     kind: EngineKind,
     dir: TempDir,
     /// Opens the engine in a bucket. The store then ignores `kind`.
-    open_in_bucket: Option<Box<dyn Fn() -> Arc<dyn Engine>>>,
+    open_in_bucket: Option<Box<OpenInBucket>>,
+    pub options: EngineOptions,
     open: Option<(Arc<dyn Engine>, Directory)>,
 }
 
 impl Store {
     pub fn new(kind: EngineKind) -> Self {
-        let mut store = Self { kind, open_in_bucket: None, dir: tempfile::tempdir().unwrap(), open: None };
+        let mut store =
+            Self { kind, open_in_bucket: None, options: options(), dir: tempfile::tempdir().unwrap(), open: None };
         store.reopen();
+        store
+    }
+
+    pub fn compressing() -> Self {
+        let store = Self::new(EngineKind::Fjall);
+        store.options.compression.set(true);
         store
     }
 
@@ -33,7 +43,7 @@ impl Store {
     pub fn in_bucket() -> Self {
         let bucket = crate::bucket::in_memory();
         let mut store = Self::new(EngineKind::Memory);
-        store.open_in_bucket = Some(Box::new(move || crate::bucket::open(&bucket)));
+        store.open_in_bucket = Some(Box::new(move |compresses| crate::bucket::open(&bucket, compresses)));
         store.reopen();
         store
     }
@@ -42,13 +52,13 @@ impl Store {
     pub fn reopen(&mut self) {
         if let Some(open_in_bucket) = &self.open_in_bucket {
             // The former engine is still open, as after a crash.
-            self.open = Some((open_in_bucket(), Directory::in_memory()));
+            self.open = Some((open_in_bucket(self.options.compression.is_on()), Directory::in_memory()));
         }
         if self.kind == EngineKind::Memory && self.open.is_some() {
             return;
         }
         self.close();
-        self.open = Some(engine::open(self.kind, self.dir.path(), &options()).unwrap());
+        self.open = Some(engine::open(self.kind, self.dir.path(), &self.options).unwrap());
     }
 
     /// Opens the engine with the files that a killed process would leave.

@@ -8,6 +8,7 @@ mod bench;
 mod buckets;
 mod config;
 mod csi;
+mod disk_kinds;
 mod floods;
 mod fsck;
 mod full;

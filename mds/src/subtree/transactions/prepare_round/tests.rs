@@ -54,7 +54,7 @@ impl Mons for SilentMons {
         Box::pin(std::future::pending())
     }
 
-    fn usage(&self) -> Io<(u64, u64)> {
+    fn usage(&self) -> Io<pando_proto::mon::GetStatusResponse> {
         Box::pin(std::future::pending())
     }
 

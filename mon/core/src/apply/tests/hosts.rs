@@ -10,7 +10,7 @@ use crate::{FEATURE_LEVEL, placement};
 const MAX_OSDS: u8 = 9;
 const HOSTS: usize = 4;
 
-fn registration(disk: u8, boot: u64, host: usize) -> RegisterOsd {
+pub(super) fn registration(disk: u8, boot: u64, host: usize) -> RegisterOsd {
     let Command::RegisterOsd(registration) = register_osd(disk, 0) else { unreachable!() };
     RegisterOsd { boot_id: boot.to_be_bytes().into(), host: format!("host{host}"), ..registration }
 }
@@ -27,18 +27,18 @@ fn on_hosts(hosts: &[usize], size: u32, level: u32) -> ClusterMap {
 }
 
 /// Ends one copy. Returns false if none is under way.
-fn finish_copy(map: &mut ClusterMap, choice: usize) -> bool {
+pub(super) fn finish_copy(map: &mut ClusterMap, choice: usize) -> bool {
     let served = map.pgs.iter().filter(|(id, _)| map.primary(**id).is_some());
     let joins: Vec<_> =
         served.flat_map(|(id, pg)| pg.joining.iter().map(|osd| confirm(*id, pg.config, *osd))).collect();
     joins.get(choice % joins.len().max(1)).map(|join| step(map, join).unwrap()).is_some()
 }
 
-fn finish_all_copies(map: &mut ClusterMap) {
+pub(super) fn finish_all_copies(map: &mut ClusterMap) {
     assert!((0..1000).any(|_| !finish_copy(map, 0)), "the moves do not end");
 }
 
-fn random_event(map: &mut ClusterMap, dice: &mut impl FnMut(usize) -> usize) {
+pub(super) fn random_event(map: &mut ClusterMap, dice: &mut impl FnMut(usize) -> usize) {
     let (id, osd) = map.osds.iter().nth(dice(map.osds.len())).map(|(id, osd)| (*id, osd.clone())).unwrap();
     let of_host = map.osds.iter().filter(|(_, other)| other.host == osd.host);
     let of_host: Vec<_> = of_host.map(|(id, other)| daemon(id.0, other.incarnation)).collect();
@@ -79,7 +79,7 @@ fn r80_after_any_history_each_group_is_on_as_many_hosts_as_possible() {
             step(&mut map, &Command::OsdOut(daemon(id.0, osd.incarnation))).unwrap();
         }
         finish_all_copies(&mut map);
-        let usable = map.osds.values().filter(|osd| osd.up && osd.takes_data());
+        let usable = map.osds.values().filter(|osd| osd.up && osd.is_in_service());
         let usable: BTreeSet<_> = usable.map(|osd| &osd.host).collect();
         // A group with a member that is away waits for that member.
         for (id, pg) in map.pgs.iter().filter(|(id, _)| map.pg_state(**id) == PgState::Healthy) {

@@ -32,7 +32,7 @@ fn ratio(values: impl Iterator<Item = f64> + Clone) -> f64 {
 
 fn fullest_to_emptiest(map: &ClusterMap) -> f64 {
     let counts = counts(map, DATA_POOL);
-    let used = map.osds.iter().filter(|(_, osd)| osd.takes_data());
+    let used = map.osds.iter().filter(|(_, osd)| osd.is_in_service());
     ratio(used.map(|(id, osd)| counts[id] as f64 / osd.total_bytes as f64))
 }
 

@@ -36,6 +36,27 @@ fn i9_a_disk_that_is_full_and_not_exhausted_accepts_batches_and_no_objects() {
 }
 
 #[test]
+fn r144_an_exhausted_disk_refuses_only_the_holes_that_may_take_space() {
+    let holes = [(1, 100, true), (0, 100, false), (1, 4095, false), (1, 300_000, false), (999_000, 1004, false)];
+    for (offset, length, is_refused) in holes {
+        let mut pg = alone();
+        with_session(&mut pg);
+        pg.take_actions();
+        let Request::Mutate(first) = write(1) else { unreachable!() };
+        pg.request(
+            1,
+            Request::Mutate(Mutation { kind: MutationKind::Write { offset: 1_000_000, data: "last".into() }, ..first }),
+        );
+        no_header(&mut pg);
+        pg.set_fullness(Fullness::Exhausted);
+        pg.take_actions();
+        let Request::Mutate(second) = write(2) else { unreachable!() };
+        pg.request(2, Request::Mutate(Mutation { kind: MutationKind::Zero { offset, length }, ..second }));
+        assert_eq!(matches!(pg.take_actions()[..], [Action::Reply(2, Err(_))]), is_refused, "{offset} {length}");
+    }
+}
+
+#[test]
 fn i9_a_burst_of_writes_ends_where_the_disk_will_be_full() {
     let mut pg = alone();
     with_session(&mut pg);

@@ -46,7 +46,9 @@ fn r102_a_copy_has_all_bytes_of_its_object_and_stores_no_holes() {
 fn r102_a_full_disk_refuses_a_hole_that_needs_a_copy_and_no_delete() {
     let object = ObjectKey { ino: Ino(7), index: 3 };
     let hole = MutationKind::Zero { offset: 0, length: 1 };
-    for (kind, reply) in [(hole, Err(Error::no_space())), (MutationKind::Delete, Ok(Reply::KeepFirst(object, 4)))] {
+    for (kind, reply) in
+        [(hole, Err(Error::no_space_for_data())), (MutationKind::Delete, Ok(Reply::KeepFirst(object, 4)))]
+    {
         let mut pg = alone();
         let session = ClientId(1);
         pg.set_sessions(Arc::new(Sessions { live: [session].into(), next_client_id: 2, ..Sessions::default() }));

@@ -11,7 +11,7 @@ use crate::format::{self, Space};
 use crate::view::KeyValues;
 
 /// First address, and first number of a list, of the bodies. Objects reach it after 2 EiB of writes.
-const FIRST_OF_BODIES: u64 = 1 << 49;
+pub(super) const FIRST_OF_BODIES: u64 = 1 << 49;
 
 /// The next numbers of a store. Each commit that changes them stores them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +23,8 @@ pub struct Allocator {
     pub next_address: u64,
     /// The number for the key of the next list of freed addresses.
     next_list: u64,
+    /// The bytes that compression saves. Older formats lack this number.
+    pub saved_bytes: u64,
 }
 
 impl Allocator {
@@ -31,7 +33,7 @@ impl Allocator {
         let objects = Self::read(values, KeyKind::Allocator)?;
         let bodies = Self::read(values, KeyKind::BodyAllocator)?;
         let store_id = objects.or(bodies).map_or_else(|| uuid::Uuid::new_v4().as_u64_pair().0, |it| it.store_id);
-        let unused = |kind, first| Self { kind, store_id, next_address: first, next_list: first };
+        let unused = |kind, first| Self { kind, store_id, next_address: first, next_list: first, saved_bytes: 0 };
         Ok([
             objects.unwrap_or(unused(KeyKind::Allocator, 0)),
             bodies.unwrap_or(unused(KeyKind::BodyAllocator, FIRST_OF_BODIES)),
@@ -44,7 +46,13 @@ impl Allocator {
         let decode = || {
             let mut bytes = format::unseal(Space::Blocks, &key, &sealed).ok()?;
             let mut next = || bytes.try_get_u64_le().ok();
-            Some(Self { kind, store_id: next()?, next_address: next()?, next_list: next()? })
+            Some(Self {
+                kind,
+                store_id: next()?,
+                next_address: next()?,
+                next_list: next()?,
+                saved_bytes: next().unwrap_or(0),
+            })
         };
         decode().map(Some).ok_or_else(|| EngineError::Corrupt { what: "the next address of the extents".to_owned() })
     }
@@ -59,6 +67,15 @@ impl Allocator {
         self.next_address - 1
     }
 
+    /// Gives consecutive addresses to bytes, and adds their pages to a list. Returns the first address.
+    pub(super) fn place(&mut self, mut bytes: Bytes, pages: &mut Vec<(u64, Bytes)>) -> u64 {
+        let first = self.next_address;
+        while !bytes.is_empty() {
+            pages.push((self.take_address(), bytes.split_to(bytes.len().min(super::PAGE_BYTES))));
+        }
+        first
+    }
+
     /// Ends a commit that began with the state `before`. Returns its values for the freed addresses and for the new
     /// state. They are in the same commit as the values that name the pages, so a crash loses no space.
     pub(super) fn account(&mut self, before: Self, freed: &[Range<u64>]) -> Vec<(Vec<u8>, Bytes)> {
@@ -68,7 +85,8 @@ impl Allocator {
             self.next_list += 1;
         }
         if *self != before {
-            let state = [self.store_id, self.next_address, self.next_list].map(u64::to_le_bytes).concat();
+            let state =
+                [self.store_id, self.next_address, self.next_list, self.saved_bytes].map(u64::to_le_bytes).concat();
             values.push((self.kind.key(), state.into()));
         }
         values

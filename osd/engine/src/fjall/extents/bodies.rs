@@ -9,6 +9,12 @@
 //!
 //! The head and the pages together are the sealed value, so its own checksum covers the pages. No whole value has an
 //! inverted checksum, which tells the two forms apart.
+//!
+//! A compressed body always has a stub, also if it needs no page (R144). The first bytes of its head are not compressed.
+//!
+//! ```text
+//! checksum xor 0x55555555 u32, packing, first address u64, bytes in the pages u32, head
+//! ```
 
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -19,6 +25,7 @@ use pando_osd_core::keys::BODY_HEAD_BYTES;
 use super::segments::push_range;
 use super::{Allocator, PAGE_BYTES, Segments};
 use crate::EngineError;
+use crate::compression::{MIN_GAIN_DIVISOR, Packing};
 use crate::fjall::sealed::SealedChange;
 use crate::format::{self, SEAL_BYTES, Space};
 use crate::view::{KeyValues, Visitor};
@@ -29,6 +36,14 @@ const MIN_HEAD_BYTES: usize = SEAL_BYTES + BODY_HEAD_BYTES;
 const WASTE_DIVISOR: usize = 16;
 /// So many bytes stay in the head rather than take a page.
 const MAX_SMALL_REST_BYTES: usize = 512;
+/// The sizes of the bodies that are compressed. A smaller one would gain little, and no inline file is larger.
+const MIN_PACKED_BYTES: usize = 512;
+const MAX_PACKED_BYTES: usize = 1 << 20;
+/// The masks for the checksums of the two kinds of stubs.
+const PLAIN_STUB: u32 = u32::MAX;
+const PACKED_STUB: u32 = 0x5555_5555;
+/// Bytes of a stub beside its head, at most.
+const STUB_BYTES: usize = 29;
 
 /// The value of a record whose larger part is in pages.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,15 +51,21 @@ struct Stub {
     address: u64,
     paged_bytes: u32,
     head: Bytes,
+    /// The compression of all that follows the first [`MIN_HEAD_BYTES`].
+    packing: Option<Packing>,
 }
 
 impl Stub {
     fn encode(&self, key: &[u8]) -> Bytes {
-        let mut fields = Vec::with_capacity(size_of::<u64>() + size_of::<u32>() + self.head.len());
+        let mut fields = Vec::with_capacity(STUB_BYTES + self.head.len());
+        if let Some(packing) = self.packing {
+            packing.encode(&mut fields);
+        }
         fields.put_u64_le(self.address);
         fields.put_u32_le(self.paged_bytes);
         fields.put_slice(&self.head);
-        let checksum = !format::checksum(Space::Records, key, &fields);
+        let mask = if self.packing.is_some() { PACKED_STUB } else { PLAIN_STUB };
+        let checksum = mask ^ format::checksum(Space::Records, key, &fields);
         [&checksum.to_le_bytes()[..], &fields].concat().into()
     }
 
@@ -52,12 +73,30 @@ impl Stub {
     fn decode(key: &[u8], stored: &Bytes) -> Option<Self> {
         let mut fields = format::is_body(key).then(|| stored.clone())?;
         let checksum = fields.try_get_u32_le().ok()?;
-        if checksum != !format::checksum(Space::Records, key, &fields) {
-            return None;
-        }
+        let packing = match checksum ^ format::checksum(Space::Records, key, &fields) {
+            PLAIN_STUB => None,
+            PACKED_STUB => Some(Packing::decode(&mut fields, MAX_PACKED_BYTES)?),
+            _ => return None,
+        };
         let address = fields.try_get_u64_le().ok()?;
         let paged_bytes = fields.try_get_u32_le().ok()?;
-        (fields.len() >= MIN_HEAD_BYTES).then_some(Self { address, paged_bytes, head: fields })
+        (fields.len() >= MIN_HEAD_BYTES).then_some(Self { address, paged_bytes, head: fields, packing })
+    }
+
+    fn saved_bytes(&self) -> u64 {
+        self.packing.map_or(0, |packing| (packing.plain_bytes - packing.packed_bytes).into())
+    }
+
+    /// Returns the sealed value for the bytes of the head and of the pages, or no bytes if they cannot be decoded.
+    fn unpack(&self, stored: Vec<u8>) -> Bytes {
+        let Some(packing) = self.packing else { return stored.into() };
+        let mut value = stored[..MIN_HEAD_BYTES].to_vec();
+        value.resize(MIN_HEAD_BYTES + packing.plain_bytes as usize, 0);
+        if packing.unpack(&stored[MIN_HEAD_BYTES..], &mut value[MIN_HEAD_BYTES..]) {
+            value.into()
+        } else {
+            Bytes::new()
+        }
     }
 
     fn addresses(&self) -> Range<u64> {
@@ -71,13 +110,14 @@ impl Stub {
         value.resize(self.head.len() + addresses.clone().count() * PAGE_BYTES, 0);
         let read = segments.read(self.address, &mut value[self.head.len()..]);
         value.truncate(self.head.len() + self.paged_bytes as usize);
-        let value = Bytes::from(value);
+        let value = self.unpack(value);
         match read {
             Ok(()) if format::unseal(Space::Records, key, &value).is_ok() => Ok(value),
             // Another attempt may succeed.
             Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
                 Err(EngineError::Io(format!("cannot read {}: {error}", format::describe(Space::Records, key))))
             }
+            _ if addresses.is_empty() => Err(format::corrupt(Space::Records, key)),
             _ => {
                 let cause = segments.diagnose(addresses.end - 1);
                 Err(EngineError::Corrupt { what: format!("{} ({cause})", format::describe(Space::Records, key)) })
@@ -92,6 +132,16 @@ fn paged_bytes(sealed_bytes: usize) -> usize {
     let rest = bytes % PAGE_BYTES;
     let is_worth_a_page = rest > MAX_SMALL_REST_BYTES && PAGE_BYTES - rest <= sealed_bytes / WASTE_DIVISOR;
     if is_worth_a_page { bytes } else { bytes - rest }
+}
+
+/// Compresses a sealed body behind its first bytes, if that saves enough.
+fn pack(sealed: &[u8]) -> Option<(Packing, Bytes)> {
+    if !(MIN_PACKED_BYTES..=MAX_PACKED_BYTES).contains(&sealed.len()) {
+        return None;
+    }
+    let (start, rest) = sealed.split_at(MIN_HEAD_BYTES);
+    let (packing, packed) = Packing::pack(rest, rest.len() - sealed.len() / MIN_GAIN_DIVISOR - STUB_BYTES)?;
+    Some((packing, [start, &packed].concat().into()))
 }
 
 /// Returns whether a change writes or deletes a body.
@@ -114,6 +164,7 @@ impl BodyPlan {
     pub fn new<'c>(
         changes: impl Iterator<Item = &'c SealedChange>,
         allocator: Allocator,
+        compresses: bool,
         stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
     ) -> Self {
         let mut plan = Self { changes: Vec::new(), pages: Vec::new(), allocator };
@@ -130,8 +181,9 @@ impl BodyPlan {
                 .unwrap_or_default();
             if let Some(stub) = old.and_then(|old| Stub::decode(&change.key, &old)) {
                 push_range(&mut freed, stub.addresses());
+                plan.allocator.saved_bytes = plan.allocator.saved_bytes.saturating_sub(stub.saved_bytes());
             }
-            let value = change.value.as_ref().map(|sealed| plan.store(&change.key, sealed));
+            let value = change.value.as_ref().map(|sealed| plan.store(&change.key, sealed, compresses));
             plan.changes.push(SealedChange { value, ..change.clone() });
         }
         for (key, value) in plan.allocator.account(allocator, &freed) {
@@ -142,17 +194,17 @@ impl BodyPlan {
     }
 
     /// Gives pages to a sealed body, if it is large enough. Returns the value for the tree.
-    fn store(&mut self, key: &[u8], sealed: &Bytes) -> Bytes {
-        let paged_bytes = paged_bytes(sealed.len());
-        if paged_bytes == 0 {
-            return sealed.clone();
+    fn store(&mut self, key: &[u8], sealed: &Bytes, compresses: bool) -> Bytes {
+        let (packing, packed) = if compresses { pack(sealed).unzip() } else { (None, None) };
+        let mut rest = packed.unwrap_or_else(|| sealed.clone());
+        let paged_bytes = paged_bytes(rest.len());
+        if paged_bytes == 0 && packing.is_none() {
+            return rest;
         }
-        let mut rest = sealed.clone();
-        let head = rest.split_to(sealed.len() - paged_bytes);
-        let stub = Stub { address: self.allocator.next_address, paged_bytes: paged_bytes as u32, head };
-        while !rest.is_empty() {
-            self.pages.push((self.allocator.take_address(), rest.split_to(rest.len().min(PAGE_BYTES))));
-        }
+        let head = rest.split_to(rest.len() - paged_bytes);
+        let address = self.allocator.place(rest, &mut self.pages);
+        let stub = Stub { address, paged_bytes: paged_bytes as u32, head, packing };
+        self.allocator.saved_bytes += stub.saved_bytes();
         stub.encode(key)
     }
 }

@@ -6,6 +6,7 @@ use std::ops::Range;
 use bytes::{BufMut as _, Bytes};
 use pando_proto::PgId;
 
+use super::frames::NewFrame;
 use super::keys::KeyKind;
 use super::row::{Row, Slot};
 use super::segments::push_range;
@@ -24,10 +25,12 @@ const MAX_LOGGED_PAGES: usize = 256;
 
 /// The changed pages of one span; `None` means deleted.
 #[derive(Default)]
-struct SpanChange {
-    pages: BTreeMap<u8, Option<Bytes>>,
-    /// The row before the commit.
-    row: Row,
+pub(super) struct SpanChange {
+    pub pages: BTreeMap<u8, Option<Bytes>>,
+    /// The frames that the commit writes. Their pages are not among `pages`.
+    pub frames: Vec<NewFrame>,
+    /// The row before the commit, except that pages in frames have their new lengths.
+    pub row: Row,
 }
 
 impl SpanChange {
@@ -39,7 +42,8 @@ impl SpanChange {
 /// The changed pages of a commit, with everything that has to be read for them.
 #[derive(Default)]
 pub struct PageChanges {
-    spans: Vec<((PgId, ObjectKey, u32), SpanChange)>,
+    /// The changed spans, in the order of their names.
+    pub(super) spans: Vec<((PgId, ObjectKey, u32), SpanChange)>,
     /// The keys and lengths of the blocks whose pages are all among the changes.
     replaced_blocks: Vec<(Vec<u8>, u32)>,
 }
@@ -155,13 +159,24 @@ pub struct PagePlan {
 impl PagePlan {
     fn add_span(&mut self, (pg, object, span): (PgId, ObjectKey, u32), change: &SpanChange, is_logged: bool) {
         let mut row = change.row.clone();
+        // R144: a page in a frame has no address of its own, so nothing is ever written over a frame.
+        let own_address =
+            |page: u8| change.row.get(page).filter(|slot| slot.frame().is_none()).map(|slot| slot.address);
+        for frame in &change.frames {
+            let address = self.allocator.place(frame.packed.clone(), &mut self.direct_pages);
+            for slot in &frame.slots {
+                if let Some(old) = own_address(slot.page) {
+                    self.free(old, 1);
+                }
+                row.set(Slot { address, ..*slot });
+            }
+        }
         for (page, content) in &change.pages {
-            let old = change.row.get(*page).map(|slot| slot.address);
+            let old = own_address(*page);
             // R63: only the log makes it safe to overwrite a page.
             let kept = old.filter(|_| is_logged && content.is_some());
             if let (Some(old), None) = (old, kept) {
-                push_range(&mut self.freed, old..old + 1);
-                self.freed_bytes += PAGE_BYTES as u64;
+                self.free(old, 1);
             }
             let Some(content) = content else {
                 row.remove(*page);
@@ -179,11 +194,29 @@ impl PagePlan {
                 self.direct_pages.push((address, content.clone()));
             }
         }
+        self.account_for_frames(&change.row, &row);
         let value = row.encode();
         if value.is_none() {
             self.garbage_bytes += change.row.encode().map_or(0, |old| old.len() as u64);
         }
         self.values.push((KeyKind::Row.of_object(pg, object, span), value));
+    }
+
+    /// Frees the frames that have lost their last page, and counts what the others save.
+    fn account_for_frames(&mut self, before: &Row, after: &Row) {
+        let kept = after.frames();
+        for (address, (frame, _)) in before.frames() {
+            if !kept.contains_key(&address) {
+                self.free(address, frame.packing.packed_pages() as u64);
+            }
+        }
+        self.allocator.saved_bytes =
+            (self.allocator.saved_bytes + after.saved_bytes()).saturating_sub(before.saved_bytes());
+    }
+
+    fn free(&mut self, address: u64, pages: u64) {
+        push_range(&mut self.freed, address..address + pages);
+        self.freed_bytes += pages * PAGE_BYTES as u64;
     }
 
     fn log_page(&mut self, key: Vec<u8>, address: u64, content: &[u8]) {

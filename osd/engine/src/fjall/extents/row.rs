@@ -5,10 +5,39 @@
 //! ```text
 //! first page u8, pages u8, bytes of the last page u16, first address u64, a CRC32C for each page
 //! ```
+//!
+//! An extent in a frame has consecutive numbers too, but all its pages have the address of the frame (R144).
+//!
+//! ```text
+//! 128 + first page u8, pages u8, bytes of the last page u16, address u64, first page of the frame u8, its packing
+//! ```
+
+use std::collections::BTreeMap;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
 use super::{PAGE_BYTES, SPAN_PAGES};
+use crate::compression::{FRAME_BYTES, Packing};
+
+/// The bit in the first byte of an extent that marks one in a frame.
+const IN_FRAME: u8 = 0x80;
+
+/// Consecutive pages that are compressed together. A frame never changes, and a row may name only some of its pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Frame {
+    /// The number of the first page within its span.
+    pub first_page: u8,
+    pub packing: Packing,
+}
+
+/// The form in which a page is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    /// The page has an address of its own.
+    Plain { checksum: u32 },
+    /// The page is a part of the frame that begins at its address.
+    Framed(Frame),
+}
 
 /// A stored page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,21 +47,32 @@ pub(super) struct Slot {
     pub address: u64,
     /// The bytes of the page. The rest reads as zeros.
     pub length: u16,
-    pub checksum: u32,
+    pub form: Form,
 }
 
 impl Slot {
     pub fn new(page: u8, address: u64, content: &[u8]) -> Self {
-        Self { page, address, length: content.len() as u16, checksum: crc32c::crc32c(content) }
+        Self { page, address, length: content.len() as u16, form: Form::Plain { checksum: crc32c::crc32c(content) } }
     }
 
     pub fn matches(&self, content: &[u8]) -> bool {
-        content.len() == usize::from(self.length) && crc32c::crc32c(content) == self.checksum
+        content.len() == usize::from(self.length) && self.form == Form::Plain { checksum: crc32c::crc32c(content) }
+    }
+
+    pub fn frame(&self) -> Option<Frame> {
+        match self.form {
+            Form::Plain { .. } => None,
+            Form::Framed(frame) => Some(frame),
+        }
     }
 
     /// Returns whether the next slot belongs to the same extent.
     pub fn is_continued_by(&self, next: &Self) -> bool {
-        usize::from(self.length) == PAGE_BYTES && next.page == self.page + 1 && next.address == self.address + 1
+        let is_adjacent = match (self.form, next.form) {
+            (Form::Plain { .. }, Form::Plain { .. }) => next.address == self.address + 1,
+            _ => next.address == self.address,
+        };
+        usize::from(self.length) == PAGE_BYTES && next.page == self.page + 1 && is_adjacent
     }
 }
 
@@ -60,16 +100,40 @@ impl Row {
         self.0.retain(|slot| slot.page != page);
     }
 
+    /// Returns the frames by their addresses, each with the number of its pages that are in use.
+    pub fn frames(&self) -> BTreeMap<u64, (Frame, usize)> {
+        let mut frames = BTreeMap::new();
+        for slot in &self.0 {
+            if let Some(frame) = slot.frame() {
+                frames.entry(slot.address).or_insert((frame, 0)).1 += 1;
+            }
+        }
+        frames
+    }
+
+    /// Returns the bytes that the frames save.
+    pub fn saved_bytes(&self) -> u64 {
+        let pages = self.frames().into_values().map(|(frame, used)| used.saturating_sub(frame.packing.packed_pages()));
+        (pages.sum::<usize>() * PAGE_BYTES) as u64
+    }
+
     /// Returns the stored form. A row without pages is not stored.
     pub fn encode(&self) -> Option<Bytes> {
         let mut bytes = Vec::new();
         for extent in self.0.chunk_by(Slot::is_continued_by) {
-            bytes.put_u8(extent[0].page);
+            let frame = extent[0].frame();
+            bytes.put_u8(extent[0].page | if frame.is_some() { IN_FRAME } else { 0 });
             bytes.put_u8(extent.len() as u8);
             bytes.put_u16_le(extent[extent.len() - 1].length);
             bytes.put_u64_le(extent[0].address);
+            if let Some(frame) = frame {
+                bytes.put_u8(frame.first_page);
+                frame.packing.encode(&mut bytes);
+            }
             for slot in extent {
-                bytes.put_u32_le(slot.checksum);
+                if let Form::Plain { checksum } = slot.form {
+                    bytes.put_u32_le(checksum);
+                }
             }
         }
         (!bytes.is_empty()).then(|| bytes.into())
@@ -79,7 +143,8 @@ impl Row {
     pub fn decode(mut bytes: &[u8]) -> Option<Self> {
         let mut slots: Vec<Slot> = Vec::with_capacity(SPAN_PAGES as usize);
         while !bytes.is_empty() {
-            let first = bytes.try_get_u8().ok()?;
+            let lead = bytes.try_get_u8().ok()?;
+            let first = lead & !IN_FRAME;
             let count = bytes.try_get_u8().ok()?;
             let last_length = bytes.try_get_u16_le().ok().filter(|length| usize::from(*length) <= PAGE_BYTES)?;
             let address = bytes.try_get_u64_le().ok()?;
@@ -87,17 +152,26 @@ impl Row {
             if !is_in_order || u32::from(first) + u32::from(count) > SPAN_PAGES {
                 return None;
             }
+            let frame = if lead == first { None } else { Some(decode_frame(&mut bytes, first, count)?) };
+            address.checked_add(SPAN_PAGES.into())?;
             for step in 0..count {
-                slots.push(Slot {
-                    page: first + step,
-                    address: address.checked_add(step.into())?,
-                    length: if step + 1 == count { last_length } else { PAGE_BYTES as u16 },
-                    checksum: bytes.try_get_u32_le().ok()?,
-                });
+                let (address, form) = match frame {
+                    Some(frame) => (address, Form::Framed(frame)),
+                    None => (address + u64::from(step), Form::Plain { checksum: bytes.try_get_u32_le().ok()? }),
+                };
+                let length = if step + 1 == count { last_length } else { PAGE_BYTES as u16 };
+                slots.push(Slot { page: first + step, address, length, form });
             }
         }
         Some(Self(slots))
     }
+}
+
+/// Returns `None` unless the frame has all pages of its extent.
+fn decode_frame(bytes: &mut &[u8], first: u8, count: u8) -> Option<Frame> {
+    let frame = Frame { first_page: bytes.try_get_u8().ok()?, packing: Packing::decode(bytes, FRAME_BYTES)? };
+    let end = first.checked_sub(frame.first_page)? + count;
+    (u32::from(end) <= frame.packing.plain_bytes.div_ceil(PAGE_BYTES as u32)).then_some(frame)
 }
 
 #[cfg(test)]

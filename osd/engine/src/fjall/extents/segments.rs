@@ -20,7 +20,7 @@ use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::{Errno, pwritev};
 
 use super::readers::Readers;
-use super::sizes::SegmentSizes;
+use super::sizes::{SegmentBytes, SegmentSizes};
 use super::{Allocator, PAGE_BYTES, SEGMENT_PAGES};
 use crate::read_pool::note_progress;
 use crate::{DirectoryError, EngineError, io_error};
@@ -115,7 +115,7 @@ impl Segments {
     }
 
     /// Returns the bytes that the files take on the disk.
-    pub fn held_bytes(&self) -> Result<u64, EngineError> {
+    pub fn held_bytes(&self) -> Result<SegmentBytes, EngineError> {
         self.sizes.total(&self.dir, |segment| self.path(segment)).map_err(|error| EngineError::Io(error.to_string()))
     }
 

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
+use super::SEGMENT_PAGES;
+use super::allocator::FIRST_OF_BODIES;
 use crate::directory::allocated_bytes;
 
 /// See the [module](self).
@@ -21,7 +23,14 @@ pub(super) struct SegmentSizes {
 #[derive(Default)]
 struct Known {
     bytes: HashMap<u64, u64>,
-    total: u64,
+    total: SegmentBytes,
+}
+
+/// The space that segments take.
+#[derive(Clone, Copy, Default)]
+pub struct SegmentBytes {
+    pub all: u64,
+    pub of_objects: u64,
 }
 
 impl SegmentSizes {
@@ -31,7 +40,7 @@ impl SegmentSizes {
     }
 
     /// Returns the bytes of all segments in `dir`. The first call examines each file.
-    pub fn total(&self, dir: &Path, path: impl Fn(u64) -> PathBuf) -> io::Result<u64> {
+    pub fn total(&self, dir: &Path, path: impl Fn(u64) -> PathBuf) -> io::Result<SegmentBytes> {
         let mut guard = self.known.lock();
         let mut segments = std::mem::take(&mut *self.changed.lock());
         if guard.is_none() {
@@ -39,10 +48,14 @@ impl SegmentSizes {
         }
         let known = guard.get_or_insert_default();
         for segment in segments {
-            known.total -= known.bytes.remove(&segment).unwrap_or_default();
-            if let Ok(metadata) = fs::metadata(path(segment)) {
-                known.bytes.insert(segment, allocated_bytes(&metadata));
-                known.total += allocated_bytes(&metadata);
+            let before = known.bytes.remove(&segment).unwrap_or_default();
+            let now = fs::metadata(path(segment)).map_or(0, |metadata| allocated_bytes(&metadata));
+            if now > 0 {
+                known.bytes.insert(segment, now);
+            }
+            known.total.all = known.total.all - before + now;
+            if segment < FIRST_OF_BODIES / SEGMENT_PAGES {
+                known.total.of_objects = known.total.of_objects - before + now;
             }
         }
         Ok(known.total)

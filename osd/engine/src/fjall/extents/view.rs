@@ -6,7 +6,7 @@ use bytes::{Buf as _, Bytes};
 use pando_proto::PgId;
 
 use super::keys::{self, KeyKind, last_number};
-use super::row::{Row, Slot};
+use super::row::{Frame, Row, Slot};
 use super::{PAGE_BYTES, SPAN_PAGES, Segments, page_of};
 use crate::fjall::sealed::SealedChange;
 use crate::format::{self, BLOCK_BYTES, Space};
@@ -77,7 +77,7 @@ impl<T: KeyValues> PagedView<'_, T> {
     }
 
     /// Fills `buffer` with the verified pages of one extent.
-    fn read_extent(
+    pub(super) fn read_extent(
         &self,
         pg: PgId,
         object: ObjectKey,
@@ -85,6 +85,13 @@ impl<T: KeyValues> PagedView<'_, T> {
         extent: &[Slot],
         buffer: &mut [u8],
     ) -> Result<(), EngineError> {
+        if let Some(frame) = extent[0].frame() {
+            let page = span * SPAN_PAGES + u32::from(extent[0].page);
+            let last_address = extent[0].address + frame.packing.packed_pages() as u64 - 1;
+            return self
+                .read_frame(frame, extent, buffer)
+                .map_err(|error| self.page_error(pg, object, page, last_address, error));
+        }
         // The segment need not have a page that is in the log. So an error counts only if a page is wrong in the end.
         let read = self.segments.read(extent[0].address, buffer);
         for (slot, page) in extent.iter().zip(buffer.chunks_mut(PAGE_BYTES)) {
@@ -95,11 +102,31 @@ impl<T: KeyValues> PagedView<'_, T> {
             } else {
                 let read = if read.is_ok() { Ok(()) } else { self.segments.read(slot.address, page) };
                 if read.is_err() || !slot.matches(&page[..length]) {
-                    return Err(self.page_error(pg, object, number, slot, read.err()));
+                    return Err(self.page_error(pg, object, number, slot.address, read.err()));
                 }
             }
             page[length..].fill(0);
         }
+        Ok(())
+    }
+
+    /// Fills `buffer` with an extent in a frame. The error is `None` if the stored bytes are damaged.
+    fn read_frame(&self, frame: Frame, extent: &[Slot], buffer: &mut [u8]) -> Result<(), Option<std::io::Error>> {
+        let mut stored = vec![0; frame.packing.packed_pages() * PAGE_BYTES];
+        self.segments.read(extent[0].address, &mut stored)?;
+        let whole_bytes = (frame.packing.plain_bytes as usize).next_multiple_of(PAGE_BYTES);
+        let unpack = |plain: &mut [u8]| if frame.packing.unpack(&stored, plain) { Ok(()) } else { Err(None) };
+        if buffer.len() == whole_bytes {
+            unpack(buffer)?;
+        } else {
+            let mut whole = vec![0; whole_bytes];
+            unpack(&mut whole)?;
+            buffer
+                .copy_from_slice(&whole[usize::from(extent[0].page - frame.first_page) * PAGE_BYTES..][..buffer.len()]);
+        }
+        // The frame still has the bytes that a truncation has cut from the last page.
+        let last = extent.len() - 1;
+        buffer[last * PAGE_BYTES + usize::from(extent[last].length)..].fill(0);
         Ok(())
     }
 
@@ -115,7 +142,7 @@ impl<T: KeyValues> PagedView<'_, T> {
         pg: PgId,
         object: ObjectKey,
         page: u32,
-        slot: &Slot,
+        address: u64,
         error: Option<std::io::Error>,
     ) -> EngineError {
         let what = format!("page {page} of object {object} of pg {pg}");
@@ -124,7 +151,7 @@ impl<T: KeyValues> PagedView<'_, T> {
             Some(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
                 EngineError::Io(format!("cannot read {what}: {error}"))
             }
-            _ => EngineError::Corrupt { what: format!("{what} ({})", self.segments.diagnose(slot.address)) },
+            _ => EngineError::Corrupt { what: format!("{what} ({})", self.segments.diagnose(address)) },
         }
     }
 

@@ -1,0 +1,102 @@
+//! Sentences for a cluster whose disks hold only metadata, or only data (R143).
+
+use std::collections::BTreeSet;
+
+use pando_cluster_map::{ClusterMap, Osd, PoolKind, placement};
+use pando_proto::PgId;
+use pando_proto::mon::Holds;
+
+use super::health::names;
+use super::osd_warnings::CURE_FOR_SPACE;
+
+/// Returns the end of a sentence about a disk that lacks space: its pool, and the cure.
+pub(super) fn cure_for_space(osd: &Osd) -> String {
+    let removal = "or remove files and the snapshots that hold them";
+    match osd.holds {
+        Holds::All => format!(": {CURE_FOR_SPACE}"),
+        Holds::Data => format!(", in the data pool: add an OSD that holds data, {removal}"),
+        Holds::Metadata => format!(
+            ", in the metadata pool: add an OSD that holds metadata, {removal}; with a lower inline limit, new files take \
+             less of it"
+        ),
+    }
+}
+
+/// Names the OSDs that these placement groups lack.
+pub(super) fn further_osds(map: &ClusterMap, mut pgs: impl Iterator<Item = PgId>) -> &'static str {
+    let lacks_data_disks = map.has_kinds_of_disks() && pgs.any(|id| map.kind_of_pg(id) == PoolKind::Data);
+    if lacks_data_disks { "further OSDs that hold data" } else { "further OSDs" }
+}
+
+/// True if a placement group of such a pool has several copies on one host.
+pub(super) fn shares_hosts(map: &ClusterMap, kind: PoolKind) -> bool {
+    map.pgs.iter().filter(|(id, _)| map.kind_of_pg(**id) == kind).any(|(_, pg)| {
+        pg.members.iter().map(|osd| &map.osds[osd].host).collect::<BTreeSet<_>>().len() < pg.members.len()
+    })
+}
+
+/// Names the pools without members for which no disk runs.
+pub(super) fn waiting_pools(map: &ClusterMap) -> Vec<String> {
+    let unplaced: BTreeSet<PoolKind> =
+        map.pgs.iter().filter(|(_, pg)| pg.members.is_empty()).map(|(id, _)| map.kind_of_pg(*id)).collect();
+    let lacks_disk = |kind: &PoolKind| {
+        map.has_kinds_of_disks() && unplaced.contains(kind) && !map.osds.values().any(|osd| osd.up && osd.takes(*kind))
+    };
+    let sentence = |kind| format!("the {kind} pool waits for its first disk: start an OSD with `--holds {kind}`");
+    PoolKind::ON_DISKS.into_iter().filter(lacks_disk).map(sentence).collect()
+}
+
+/// Names copies on the wrong kind of disk, and disks that miss their purpose. All copies exist, so the cluster counts
+/// as healthy.
+pub(super) fn advice(map: &ClusterMap) -> Vec<String> {
+    let osds_with = |holds: Holds| {
+        let osds = map.osds.iter().filter(|(_, osd)| osd.holds == holds && osd.is_in_service());
+        names(osds.map(|(id, _)| id.to_string()))
+    };
+    let mut advice = Vec::new();
+    for (kind, holds) in [(PoolKind::Metadata, Holds::Metadata), (PoolKind::Data, Holds::Data)] {
+        advice.extend(describe_misplacement(map, kind));
+        let meant = osds_with(holds);
+        if !meant.is_empty() && map.pools.keys().all(|pool| map.kind_of_pool(*pool) != kind) {
+            advice.push(format!(
+                "the disks of {meant} stay empty, because the {kind} pool is in an external store: `pando osd set` \
+                 changes what they hold"
+            ));
+        }
+    }
+    // Such an OSD was most likely started without its flag. One hard disk among SSDs slows the whole pool down.
+    let with_both = osds_with(Holds::All);
+    if !with_both.is_empty()
+        && !osds_with(Holds::Metadata).is_empty()
+        && map.kind_of_pool(pando_proto::ids::METADATA_POOL) == PoolKind::Metadata
+    {
+        advice.push(format!(
+            "both pools use {with_both}, beside the disks for metadata: if that is not meant, run `pando osd set`"
+        ));
+    }
+    advice
+}
+
+fn describe_misplacement(map: &ClusterMap, kind: PoolKind) -> Option<String> {
+    let misplaced = placement::misplacement(map, kind);
+    let count = misplaced.count();
+    if count == 0 {
+        return None;
+    }
+    let is_moving = map.pgs.values().any(|pg| !pg.joining.is_empty());
+    let end = if misplaced.movable == 0 && shares_hosts(map, kind) {
+        format!("they move when an OSD that holds {kind} runs on a further host")
+    } else if misplaced.movable == 0 {
+        let hosts: BTreeSet<String> = misplaced.copies.keys().map(|osd| map.osds[osd].host.clone()).collect();
+        format!("start an OSD that holds {kind} on {}, and they move there", names(hosts.into_iter()))
+    } else if is_moving {
+        "they are moving".to_owned()
+    } else {
+        format!("they move when all their OSDs run, and those that hold {kind} have space and can be reached")
+    };
+    let osds = names(misplaced.copies.keys().map(ToString::to_string));
+    Some(format!("{count} copies of the {kind} pool are on the wrong kind of disk ({osds}): {end}"))
+}
+
+#[cfg(test)]
+mod tests;
