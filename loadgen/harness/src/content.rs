@@ -8,6 +8,15 @@ use std::collections::BTreeMap;
 use pando_proto::random::{self, GOLDEN};
 
 const WORD: u64 = 8;
+/// The upper half of the seeds whose bytes can be compressed.
+const COMPRESSIBLE: u64 = 0x6c7a_3421;
+/// Such bytes have each run of so many words twice.
+const REPEATED_WORDS: u64 = 16;
+
+/// Returns a seed whose bytes compression halves. Those of other seeds cannot be compressed.
+pub fn compressible(seed: u32) -> u64 {
+    COMPRESSIBLE << 32 | u64::from(seed)
+}
 
 /// Mixes numbers into a seed (the finaliser of SplitMix64).
 #[inline]
@@ -16,6 +25,7 @@ pub fn mix(a: u64, b: u64) -> u64 {
 }
 
 fn word(seed: u64, index: u64) -> [u8; WORD as usize] {
+    let index = if seed >> 32 == COMPRESSIBLE { index & !REPEATED_WORDS } else { index };
     random::mix(seed.wrapping_add(index.wrapping_mul(GOLDEN))).to_le_bytes()
 }
 

@@ -44,6 +44,12 @@ pub(super) struct TortureArgs {
     /// to be new.
     #[arg(long)]
     all_features: bool,
+    /// Gives each host disks for metadata and for data. The cluster then has at least 6 OSDs.
+    #[arg(long)]
+    mixed_disks: bool,
+    /// Turns the setting `compression` on and off between the faults.
+    #[arg(long)]
+    compression: bool,
     /// After a failed check, leaves the cluster and the fault as they are until Ctrl-C.
     #[arg(long)]
     hold: bool,
@@ -57,7 +63,9 @@ impl TortureArgs {
             faults: if self.no_faults { Vec::new() } else { self.faults },
             paces: self.paces,
             stall_limit: self.stall_seconds,
-            osds: self.osds,
+            osds: if self.mixed_disks { self.osds.max(6) } else { self.osds },
+            has_mixed_disks: self.mixed_disks,
+            switches_compression: self.compression,
             programs: Programs::find(&self.programs)?,
             data: self.data,
             is_secured: self.secure,

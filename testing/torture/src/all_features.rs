@@ -91,7 +91,7 @@ impl AllFeatures {
     pub fn renew(&mut self) -> anyhow::Result<()> {
         let name = self.generation % KEPT_COPIES;
         let original = self.local.join("expected").join(name.to_string());
-        std::fs::write(&original, content::generated(self.generation, 0, COPY_BYTES))?;
+        std::fs::write(&original, content::generated(content::compressible(self.generation as u32), 0, COPY_BYTES))?;
         let script = format!("rm -f {name}; cp \"$1\" source; sync source; cp source {name}; sync {name}; rm source");
         run_in(&self.on_mount(self.generation, &self.path()), &script, &original)?;
         let last = self.path();

@@ -110,6 +110,7 @@ pub struct Cluster {
     programs: Programs,
     authority: Option<Authority>,
     osds: u32,
+    has_mixed_disks: bool,
     dir: PathBuf,
     logs: PathBuf,
 }
@@ -128,6 +129,7 @@ impl Cluster {
             programs: programs.clone(),
             authority,
             osds,
+            has_mixed_disks: options.has_mixed_disks,
             dir: dir.to_owned(),
             logs: logs.to_owned(),
         };
@@ -172,6 +174,13 @@ impl Cluster {
         let mut command = child_command(program, None);
         command.args(launch.option("--listen", daemon.address()).args);
         self.add_credential(&mut command, &daemon.identity());
+        if let Daemon::Osd(id) = daemon
+            && self.has_mixed_disks
+        {
+            // Each host begins with one disk of each kind. Further disks take turns.
+            let is_for_metadata = id <= HOSTS || id > 2 * HOSTS && id.is_multiple_of(2);
+            command.args(["--holds", if is_for_metadata { "metadata" } else { "data" }]);
+        }
         if let Some(disk) = self.disks.get(&daemon) {
             command.arg("--data-dir").arg(disk.data_dir());
         }

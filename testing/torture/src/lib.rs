@@ -67,6 +67,10 @@ pub struct Options {
     pub is_secured: bool,
     /// ACLs, shared copies, a chain of clones, a schedule, backups and `fsck` run beside the load.
     pub has_all_features: bool,
+    /// Each OSD holds only metadata, or only data.
+    pub has_mixed_disks: bool,
+    /// The setting `compression` changes between the faults.
+    pub switches_compression: bool,
     /// The cluster stays after a failed check, until a signal ends this process.
     pub holds_after_failure: bool,
 }

@@ -102,6 +102,8 @@ pub struct Run<'a> {
     options: &'a Options,
     faults: Vec<FaultRecord>,
     has_load: bool,
+    /// The most that compression has saved after a fault.
+    saved_bytes: u64,
     /// `None` if a program is too old for quotas and trashes.
     teams: Option<Teams>,
     /// `None` if a program is too old for snapshots.
@@ -148,6 +150,7 @@ impl<'a> Run<'a> {
             options,
             faults: Vec::new(),
             has_load: true,
+            saved_bytes: 0,
             teams,
             snapshots,
             all_features,
@@ -185,6 +188,10 @@ impl<'a> Run<'a> {
             let start = self.shared.now() + planned.calm;
             if start >= end {
                 break;
+            }
+            if options.switches_compression {
+                let value = if self.faults.len() % 3 == 2 { "off" } else { "on" };
+                crate::admin::Admin(options.programs.admin.clone()).run(&["setting", "set", "compression", value])?;
             }
             self.use_teams("deletion of a tree", Teams::delete_tree)?;
             self.use_snapshots("a new snapshot", Snapshots::make)?;
@@ -267,6 +274,7 @@ impl<'a> Run<'a> {
                 self.end_load()?;
             }
             let status = Status::ask(&self.options.programs.admin);
+            self.saved_bytes = self.saved_bytes.max(status.as_ref().map_or(0, |status| status.saved_bytes));
             if status.is_ok_and(|status| status.is_complete() && !status.names_problem()) {
                 self.shared.log("the cluster is healthy");
                 return Ok(());
@@ -371,6 +379,7 @@ impl<'a> Run<'a> {
         report.extra.insert("seed".into(), self.options.seed.into());
         report.extra.insert("uses_quotas_and_trash".into(), self.teams.is_some().into());
         report.extra.insert("snapshots".into(), self.snapshots.as_ref().map_or(0, |it| it.round).into());
+        report.extra.insert("saved_bytes".into(), self.saved_bytes.into());
         report.extra.insert("faults".into(), serde_json::to_value(&self.faults)?);
         for mismatch in &report.first_mismatches {
             self.shared.log(&format!("{}: expected {}, got {}", mismatch.operation, mismatch.expected, mismatch.got));

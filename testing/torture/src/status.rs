@@ -26,6 +26,10 @@ pub struct Status {
     ranks_total: u32,
     pgs_degraded: u32,
     pgs_down: u32,
+    #[serde(default)]
+    misplaced_copies: u32,
+    #[serde(default)]
+    pub saved_bytes: u64,
     warnings: Vec<String>,
     /// Older programs have no verdict.
     health: Option<Health>,
@@ -78,10 +82,10 @@ impl Status {
         serde_json::from_slice(&output.stdout).context("the output of `pando --json status` is not understood")
     }
 
-    /// Returns true if all daemons are up, and all placement groups have all copies.
+    /// Returns true if all daemons are up, and all placement groups have all copies on the right kind of disk.
     pub fn is_complete(&self) -> bool {
         let are_all_up = self.osds_up == self.osds_total && self.ranks_up == self.ranks_total;
-        are_all_up && self.pgs_degraded == 0 && self.pgs_down == 0
+        are_all_up && self.pgs_degraded == 0 && self.pgs_down == 0 && self.misplaced_copies == 0
     }
 
     /// Returns true if the answer says that something is wrong, and what.

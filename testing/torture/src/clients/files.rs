@@ -71,3 +71,9 @@ pub fn choose_size(random: &mut Random, max_bytes: u64) -> u64 {
     };
     size.min(max_bytes)
 }
+
+/// Chooses the content of a write. Compression halves three of four contents, and gains nothing from the others.
+pub fn choose_seed(random: &mut Random) -> u64 {
+    let seed = random.below(u64::MAX);
+    if seed.is_multiple_of(4) { seed } else { loadgen_harness::content::compressible(seed as u32) }
+}

@@ -110,7 +110,7 @@ pub async fn run_job<S: Session>(worker: &mut Worker<'_, S>, random: &mut Random
 
     let mut outputs = Vec::new();
     for index in 0..JOB_OUTPUTS {
-        let body = Body { seed: random.below(u64::MAX), size: random.below(MAX_OUTPUT_BYTES) };
+        let body = Body { seed: super::files::choose_seed(random), size: random.below(MAX_OUTPUT_BYTES) };
         let mut file = worker.create(&output(client, index)).await?;
         worker.write(&mut file, 0, body).await?;
         worker.close(file).await?;

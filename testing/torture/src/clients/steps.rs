@@ -68,7 +68,7 @@ pub async fn tick<S: Session>(worker: &mut Worker<'_, S>, random: &mut Random) -
     create_if_missing(worker, &path).await?;
     let mut file = worker.open(&path, OpenFlags::WRITE).await?;
     for size in TICK_BYTES {
-        worker.write(&mut file, 0, Body { seed: random.below(u64::MAX), size }).await?;
+        worker.write(&mut file, 0, Body { seed: super::files::choose_seed(random), size }).await?;
         worker.sync(&mut file).await?;
     }
     worker.close(file).await
@@ -85,7 +85,7 @@ pub async fn take_turn<S: Session>(worker: &mut Worker<'_, S>, random: &mut Rand
         let is_short = worker.ledger().view(&path).min_size() < TURN_FILE_BYTES;
         let size = if is_short { TURN_FILE_BYTES } else { TURN_WRITE_BYTES };
         let mut file = worker.open(&path, OpenFlags::WRITE).await?;
-        worker.write(&mut file, 0, Body { seed: random.below(u64::MAX), size }).await?;
+        worker.write(&mut file, 0, Body { seed: super::files::choose_seed(random), size }).await?;
         // Each call of the SDK is durable.
         if syncs || is_short || worker.id().client >= MOUNTS {
             worker.sync(&mut file).await?;
@@ -139,7 +139,7 @@ fn choose_slot(random: &mut Random, dir: &str) -> String {
 }
 
 fn choose_body(random: &mut Random, max_bytes: u64) -> Body {
-    Body { seed: random.below(u64::MAX), size: choose_size(random, max_bytes) }
+    Body { seed: super::files::choose_seed(random), size: choose_size(random, max_bytes) }
 }
 
 async fn create_if_missing<S: Session>(worker: &mut Worker<'_, S>, path: &str) -> Outcome<()> {
@@ -198,7 +198,7 @@ async fn append_records<S: Session>(worker: &mut Worker<'_, S>, random: &mut Ran
         worker.sync(&mut file).await?;
     }
     for _ in 0..=random.below(MAX_RECORDS_PER_STEP) {
-        let record = Body { seed: random.below(u64::MAX), size: 1 + random.below(MAX_RECORD_BYTES) };
+        let record = Body { seed: super::files::choose_seed(random), size: 1 + random.below(MAX_RECORD_BYTES) };
         worker.append(&mut file, size, record).await?;
         worker.sync(&mut file).await?;
         size += record.size;
