@@ -160,3 +160,29 @@ fn an_endpoint_without_a_scheme_and_the_code_of_a_refusal_are_named() {
     let (_, message) = failure(&bucket.up().output().unwrap());
     assert!(message.contains("HTTP 403 InvalidAccessKeyId"), "{message}");
 }
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r144_a_running_cluster_follows_the_setting_in_its_bucket() {
+    let Some(bucket) = Bucket::start() else { return };
+    let sent = Arc::new(Mutex::new(0));
+    let counted = Arc::clone(&sent);
+    bucket.answer(move |head| {
+        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse::<usize>().ok());
+        *counted.lock().unwrap() += length.unwrap_or(0);
+        Answer::Pass
+    });
+    let up = Up::run(bucket.up());
+    stdout(&bucket.put(&up, "/before"));
+    for value in ["on", "off"] {
+        stdout(&pando(&up.mons, &["setting", "set", "compression", value]));
+        wait_until("the uploads follow the setting", || {
+            *sent.lock().unwrap() = 0;
+            stdout(&bucket.put(&up, &format!("/{value}")));
+            (*sent.lock().unwrap() < content().len() / 2) == (value == "on")
+        });
+    }
+    for path in ["/before", "/on", "/off"] {
+        assert!(stdout(&pando(&up.mons, &["cat", path])) == content());
+    }
+}
