@@ -173,6 +173,11 @@ test("promtool accepts the metrics and the rules, and the manual has each of the
 
 test("each query of the dashboard has a result, and each rule names existing metrics", async () => {
   await finds("count(up == 1) == 5");
+  // The pools have their own metrics only if their disks differ.
+  box.start(
+    "ssd",
+    `pando daemon osd --data-dir ssd --holds metadata --weight 0 --credential ${credential("osd.host-0")}`,
+  );
   const { panels } = JSON.parse(shipped("grafana.json"));
   const expressions = panels.flatMap((panel) => panel.targets ?? []).map((target) => target.expr);
   assert.ok(expressions.length > 20);
