@@ -81,7 +81,7 @@ struct Settings {
     /// Relative share of data; 1000 is usual [default: 1000].
     #[arg(long)]
     weight: Option<u32>,
-    /// What the disk is for: `metadata` (names and inline files), `data` (larger files) or `all`. After the first start,
+    /// The pools of the disk: `metadata` (names and inline files), `data` (larger files) or `all`. After the first start,
     /// only `pando osd set` changes this [default: all].
     #[arg(long, value_name = "KIND")]
     holds: Option<String>,
