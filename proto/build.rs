@@ -57,6 +57,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     builder
         .codec_path("crate::codec::Codec")
         .bytes(".")
+        .boxed(".pando.mds.v1.DirEntry.details")
         .boxed(".pando.mds.v1.InodeRecord.retention")
         .boxed(".pando.mds.v1.InodeRecord.other_retentions")
         .boxed(".pando.mds.v1.InodeRecord.origin")

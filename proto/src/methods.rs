@@ -175,6 +175,7 @@ const RULES: &[Rule] = &[
             "CloneTree",
             "ChangeSnapshot",
             "ListSnapshots",
+            "ListChanges",
             "ReadTrash",
             "ChangeClone",
         ],

@@ -125,6 +125,7 @@ operations! { |r|
     CloneTree: "clone_tree", Change, Name, [target] by caller;
     ChangeClone: "change_clone", Change, Inode, [target] by caller;
     ListClones: "list_clones", Read, Inode, [target] by caller;
+    ListChanges: "list_changes", Read, Inode, [target] by caller;
     ChangeSnapshot: "change_snapshot", Change, Inode, [target] by caller;
     ListSnapshots: "list_snapshots", Read, Inode, [target] by caller;
     Statfs: "statfs", Read, Inode, [];

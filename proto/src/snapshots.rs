@@ -10,6 +10,10 @@ use crate::{Error, Ino, Reason};
 pub const DIRECTORY: &str = ".snapshots";
 /// The longest name of a snapshot, in bytes. Each daemon has all names in its map.
 pub const MAX_NAME_BYTES: usize = 64;
+/// The longest path that begins with [`DIRECTORY`]. No inode number can shorten such a path.
+pub const MAX_PATH_BYTES: usize = 16 * crate::MAX_PATH_BYTES;
+/// The largest number of entries in a page of a listing there.
+pub const MAX_PAGE_ENTRIES: usize = 512;
 /// This bit is set in the inode numbers below [`DIRECTORY`], and in no other.
 pub const SHOWN_BIT: u64 = 1 << 63;
 
@@ -50,6 +54,13 @@ pub fn number_below(dir: Ino, name: &[u8]) -> Ino {
 }
 
 impl Target {
+    /// Returns the number of the snapshot into which the path leads, and the path from its top on.
+    pub fn in_snapshot(&self) -> Option<(u32, &[u8])> {
+        let mut parts =
+            self.path.strip_prefix(DIRECTORY.as_bytes())?.strip_prefix(b"/")?.splitn(2, |byte| *byte == b'/');
+        Some((number_in(parts.next()?)?, parts.next().unwrap_or_default()))
+    }
+
     /// Returns the target of a relative path from this one.
     #[must_use]
     pub fn join(&self, path: &[u8]) -> Self {

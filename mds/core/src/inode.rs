@@ -147,6 +147,7 @@ pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
         is_unfilled: unfilled(inode).is_some_and(|origin| origin.after.is_empty()),
         is_shared: inode.origin.is_some(),
         lasting_ino: 0,
+        origin_id: 0,
     }
 }
 

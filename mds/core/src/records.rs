@@ -322,6 +322,11 @@ impl Key {
         (Bytes::from_static(b"m"), Bytes::from_static(b"o"))
     }
 
+    /// Start (inclusive) and end (exclusive) of all records of a shard whose keys begin with a letter.
+    pub(crate) fn all_of_kind(kind: u8) -> (Bytes, Bytes) {
+        (prefix(kind, &[]).freeze(), prefix(kind + 1, &[]).freeze())
+    }
+
     /// Start (inclusive) and end (exclusive) of all versions of an inode.
     pub fn versions_of(ino: Ino) -> (Bytes, Bytes) {
         range_after(b'm', ino, b"")

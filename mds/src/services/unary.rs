@@ -197,7 +197,7 @@ fn bytes_in_batch(result: &OperationResult) -> usize {
 fn max_answer_bytes(op: Option<&Op>) -> usize {
     MAX_PLAIN_ANSWER_BYTES
         + match op {
-            Some(Op::Readdir(_) | Op::ListClones(_)) => MAX_PAGE_BYTES,
+            Some(Op::Readdir(_) | Op::ListClones(_) | Op::ListChanges(_)) => MAX_PAGE_BYTES,
             Some(Op::ReadFile(_) | Op::Read(_) | Op::GetXattr(_) | Op::ListXattr(_)) => MAX_INLINE_BYTES as usize,
             _ => 0,
         }
@@ -289,6 +289,7 @@ namespace_service! {
     lend, Lend, LendRequest, LendResponse;
     clone_tree, CloneTree, CloneTreeRequest, CloneTreeResponse;
     change_clone, ChangeClone, ChangeCloneRequest, ChangeCloneResponse;
+    list_changes, ListChanges, ListChangesRequest, ListChangesResponse;
     list_clones, ListClones, ListClonesRequest, ListClonesResponse;
     change_snapshot, ChangeSnapshot, ChangeSnapshotRequest, ChangeSnapshotResponse;
     list_snapshots, ListSnapshots, ListSnapshotsRequest, ListSnapshotsResponse;

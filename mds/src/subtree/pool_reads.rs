@@ -4,6 +4,7 @@
 use std::cell::{OnceCell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::time::Duration;
 
 use pando_mds_core::api::{BatchId, Done, Reads};
 use pando_mds_core::trash::{PassedWays, TrashRead};
@@ -11,7 +12,7 @@ use pando_mds_core::usage::UsageRead;
 use pando_proto::mds::OperationResult;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::{Error, Ino};
+use pando_proto::{Error, Ino, Reason};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::actor::Subtree;
@@ -23,10 +24,14 @@ use crate::trace::Cause;
 
 /// Answers that one subtree reads at the same time (I8).
 const MAX_POOL_READS: usize = 8;
+/// Lists of changes take long, and so have limits of their own (R145).
+const MAX_CHANGE_LISTS: usize = 2;
+const CHANGE_LIST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The order and the limit of these reads.
 pub(super) struct PoolReads {
     permits: Rc<Semaphore>,
+    list_permits: Rc<Semaphore>,
     /// Set by the first read of the trash.
     trash_ways: OnceCell<Rc<RefCell<PassedWays>>>,
     /// Reads that begin when all batches up to this one are settled, in the order of the batches.
@@ -35,7 +40,12 @@ pub(super) struct PoolReads {
 
 impl PoolReads {
     pub fn new() -> Self {
-        Self { permits: Rc::new(Semaphore::new(MAX_POOL_READS)), trash_ways: OnceCell::new(), waiting: VecDeque::new() }
+        Self {
+            permits: Rc::new(Semaphore::new(MAX_POOL_READS)),
+            list_permits: Rc::new(Semaphore::new(MAX_CHANGE_LISTS)),
+            trash_ways: OnceCell::new(),
+            waiting: VecDeque::new(),
+        }
     }
 
     /// Lets a read wait until few enough others run.
@@ -44,6 +54,25 @@ impl PoolReads {
         async move {
             let _permit = permits.acquire().await;
             reading.await
+        }
+    }
+
+    /// Runs a list of changes within its limits. The list reads all shards. If one of them is away or damaged, the answer is
+    /// incomplete, because a walk may need nothing of that shard.
+    pub fn list_changes<F: Future<Output = Result<Reply, Error>>>(
+        &self,
+        listing: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        let permits = Rc::clone(&self.list_permits);
+        async move {
+            let limited = async {
+                let _permit = permits.acquire().await;
+                listing.await
+            };
+            match tokio::time::timeout(CHANGE_LIST_TIMEOUT, limited).await {
+                Ok(Err(Error { reason: Reason::Corrupt, .. })) | Err(_) => Ok(Reply::ListChanges(<_>::default())),
+                Ok(outcome) => outcome,
+            }
         }
     }
 

@@ -258,7 +258,12 @@ impl Subtree {
             (_, None) => {
                 let Some(read) = self.namespace.snapshot_read(op, &self.deps.maps.current()) else { return Some(job) };
                 let reader = self.reader_for(&job);
-                self.answer_later(job, reads, self.pool_reads.limited(async move { reader.answer(read).await }));
+                let reading = async move { reader.answer(read).await };
+                if matches!(op, Op::ListChanges(_)) {
+                    self.answer_later(job, reads, self.pool_reads.list_changes(reading));
+                } else {
+                    self.answer_later(job, reads, self.pool_reads.limited(reading));
+                }
             }
             (_, Some(Reply::ListSnapshots(found))) if Ino(found.ino) == self.own.root => {
                 let listing = self.reader_for(&job).list(self.own.subtree);

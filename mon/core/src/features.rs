@@ -84,6 +84,8 @@ pub enum Feature {
     Holds,
     /// OSDs compress what they store, and read the compressed tables of a bucket (R144).
     Compression,
+    /// Ranks list the changes between two snapshots, chosen names, and the details of entries (R145).
+    ChangeLists,
 }
 
 impl Feature {
@@ -127,7 +129,8 @@ impl Feature {
             | Self::Workspaces
             | Self::ContentIds
             | Self::Holds
-            | Self::Compression => 3,
+            | Self::Compression
+            | Self::ChangeLists => 3,
         }
     }
 }

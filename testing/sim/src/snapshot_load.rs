@@ -9,7 +9,7 @@ mod changes;
 use std::cell::RefCell;
 use std::time::Duration;
 
-use pando_client::{Client, Errno, Error};
+use pando_client::{Client, DifferenceKind, Errno, Error};
 use rand::{Rng as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 
@@ -202,7 +202,7 @@ impl<'h> Keeper<'h> {
                 let (dir, tree) = &self.clones[at];
                 let kept = Kept { dir: dir.clone(), name, view: tree.view(dir) };
                 if self.unless_busy(client.create_snapshot(&kept.dir, &kept.name).await)?.is_some() {
-                    self.snapshots.push(kept);
+                    self.keep(kept).await?;
                 }
             }
             (10, _, Some(at)) if self.dice.random_bool(0.3) => {
@@ -214,10 +214,31 @@ impl<'h> Keeper<'h> {
                 let mut kept = Kept { dir: format!("{TOP}{below}"), name, view: View::new() };
                 if self.unless_busy(client.create_snapshot(&kept.dir, &kept.name).await)?.is_some() {
                     kept.view = self.read_cut(&kept.path(), below, first).await?;
-                    self.snapshots.push(kept);
+                    self.keep(kept).await?;
                 }
             }
         }
+        Ok(())
+    }
+
+    /// Adds a snapshot. Its quick diff against the one before has to name each path at which their walks differ (R145).
+    async fn keep(&mut self, new: Kept) -> Result<(), String> {
+        if let Some(old) = self.snapshots.iter().rfind(|old| old.dir == new.dir) {
+            let listed = self.plain.client.diff(old.path(), new.path()).await.map_err(text)?;
+            for path in old.view.keys().chain(new.view.keys()).filter(|path| !path.is_empty()) {
+                let kind = listed.iter().find(|it| it.path.as_os_str() == &path[1..]).map(|it| it.kind);
+                let is_right = match (old.view.get(path), new.view.get(path)) {
+                    (None, _) => kind == Some(DifferenceKind::Added),
+                    (_, None) => kind == Some(DifferenceKind::Removed),
+                    // A view has no times.
+                    (before, after) => kind.map_or(before == after, |kind| kind == DifferenceKind::Changed),
+                };
+                if !is_right {
+                    return Err(format!("R145: the diff of {} and {} shows {path} as {kind:?}", old.path(), new.name));
+                }
+            }
+        }
+        self.snapshots.push(new);
         Ok(())
     }
 

@@ -1,9 +1,9 @@
 //! readdir(3), with attributes and bodies on request. A cursor is a name, so it stays valid when the directory changes.
 
 use pando_proto::Errno;
-use pando_proto::mds::{DirEntry, ReaddirRequest, ReaddirResponse};
+use pando_proto::mds::{DirEntry, EntryDetails, ReaddirRequest, ReaddirResponse};
 
-use super::flag;
+use super::{flag, xattr};
 use crate::inode::{Dentry, Inode, content_id, in_objects, is_dir, is_file};
 use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::permission::{Credentials, EXECUTE, READ};
@@ -11,6 +11,7 @@ use crate::resolve::{Tree, find};
 use crate::view::View;
 use bytes::Bytes;
 use pando_proto::{Ino, MAX_NAME_BYTES, Reason};
+use prost::Message as _;
 
 pub(crate) fn run(view: &mut View<'_>, request: &ReaddirRequest) -> OpResult<ReaddirResponse> {
     if request.handle == 0 {
@@ -101,11 +102,18 @@ fn entry_with_attr(
         None
     };
     let content = if request.want_content_ids && who.may(&inode, READ) { content_id(dentry.ino, &inode) } else { None };
+    let details = (request.want_details && who.may(&inode, READ)).then(|| {
+        let xattrs = inode.xattrs.iter().filter(|it| xattr::is_visible(who, &it.name)).cloned().collect();
+        let details = EntryDetails { xattrs, link_target: inode.link_target.clone() };
+        *room = room.saturating_sub(details.encoded_len());
+        Box::new(details)
+    });
     Ok(DirEntry {
         attr: Some(tree.attr(dentry.ino, &inode)),
         placement: tree.placement(who, dentry.ino, &inode),
         body,
         content,
+        details,
         ..entry_without_attr(name, dentry)
     })
 }

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::{
-    ChangeSnapshotRequest, ChangeSnapshotResponse, ListSnapshotsRequest, ListSnapshotsResponse, Target,
+    ChangeSnapshotRequest, ChangeSnapshotResponse, ListChangesRequest, ListChangesResponse, ListSnapshotsRequest,
+    ListSnapshotsResponse, Target,
 };
 use pando_proto::{Errno, Error, Ino};
 
 use crate::inode::{Inode, is_dir};
-use crate::interrupt::OpResult;
+use crate::interrupt::{OpResult, invalid};
 use crate::permission::{Credentials, READ};
 use crate::resolve::find;
 use crate::view::View;
@@ -26,6 +27,12 @@ pub(crate) fn list(view: &mut View<'_>, request: &ListSnapshotsRequest) -> OpRes
     }
     who.check(&inode, READ)?;
     Ok(ListSnapshotsResponse { ino: ino.0, ..ListSnapshotsResponse::default() })
+}
+
+/// Follows the path until it enters `.snapshots`. A `PathRead` does the rest.
+pub(crate) fn list_changes(view: &mut View<'_>, request: &ListChangesRequest) -> OpResult<ListChangesResponse> {
+    find(view, Credentials::new(request.caller.as_ref()), request.target.as_ref(), true)?;
+    Err(invalid("the target of ListChanges is a directory in a snapshot"))
 }
 
 pub(crate) fn change(view: &mut View<'_>, request: &ChangeSnapshotRequest) -> OpResult<ChangeSnapshotResponse> {

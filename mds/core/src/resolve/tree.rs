@@ -75,7 +75,13 @@ pub(crate) trait Tree {
 pub(crate) fn checked_target(target: Option<&Target>) -> OpResult<&Target> {
     let Some(target) = target else { return Err(invalid("the request has no target")) };
     let path = &target.path;
-    if path.len() > MAX_PATH_BYTES {
+    let fits_snapshot = || {
+        let depth = path.split(|byte| *byte == b'/').count();
+        target.in_snapshot().is_some()
+            && path.len() <= pando_proto::snapshots::MAX_PATH_BYTES
+            && depth <= crate::excerpt::MAX_DEPTH
+    };
+    if path.len() > MAX_PATH_BYTES && !fits_snapshot() {
         return Err(Errno::ENAMETOOLONG.into());
     }
     if path.contains(&0) {

@@ -3,6 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | this one | the records that are due, and the writers of their objects |
+//! | `changes` | the places at which two snapshots may differ |
 //! | `copies` | the inode that a clone gets for an inode of a snapshot |
 //! | `fill` | the entries of a cloned directory, slice by slice |
 //! | `index` | the index of a snapshot, from which clones derive their entries |
@@ -16,6 +17,7 @@
 //!
 //! `view/change.rs` stages the versions.
 
+mod changes;
 mod copies;
 mod fill;
 mod index;
@@ -38,6 +40,7 @@ use pando_proto::mds::{Attr, DataHome, Operation, PinRecord, Placement, Readers,
 use pando_proto::rights::Right;
 use pando_proto::{ClientId, Errno, Error, Ino, SubtreeId};
 
+pub use self::changes::{Changes, Scope};
 pub use self::copies::{FurtherName, copy_for, sharing, stand_in_for_names};
 pub(crate) use self::fill::without_origin;
 pub use self::fill::{FillKind, Filling, NewEntry};
@@ -45,7 +48,7 @@ pub(crate) use self::index::Extent;
 pub use self::index::{
     DERIVED_STAMP, DerivedNames, IndexCache, IndexedDir, Indexer, NamesRead, SharedBody, derive_inodes, read_head,
 };
-pub use self::numbers::{BY_NUMBER, shown_number};
+pub use self::numbers::{BY_NUMBER, likely_ino, shown_number};
 pub(crate) use self::places::Places;
 pub use self::reads::{PathRead, SourceRead, has_change_mark, origin_of_top, read_lent};
 pub(crate) use self::records::AtSnapshot;

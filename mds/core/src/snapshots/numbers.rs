@@ -37,16 +37,29 @@ pub(super) fn path_of_number(
     subtree: SubtreeId,
     shown: Ino,
 ) -> OpResult<Bytes> {
-    let is_allocated =
-        |ino: &Ino| *ino == Ino::ROOT || map.ino_cursors.get(&ino.shard()).is_some_and(|next| ino.number() < *next);
     for snapshot in map.snapshots_of(subtree) {
-        for ino in inodes_behind(snapshot.number, shown).filter(is_allocated) {
+        for ino in inodes_behind(snapshot.number, shown).filter(|ino| is_allocated(map, *ino)) {
             if let Some(path) = primary_path(excerpt, snapshot, ino)? {
                 return Ok(path);
             }
         }
     }
     Err(unknown_number().into())
+}
+
+fn is_allocated(map: &ClusterMap, ino: Ino) -> bool {
+    ino == Ino::ROOT || map.ino_cursors.get(&ino.shard()).is_some_and(|next| ino.number() < *next)
+}
+
+/// Returns the inode that shows a number in a snapshot. An entry of an unfilled clone has none.
+pub(super) fn inode_behind(map: &ClusterMap, snapshot: u32, shown: Ino) -> Option<Ino> {
+    inodes_behind(snapshot, shown).find(|ino| is_allocated(map, *ino))
+}
+
+/// Returns a substitute for the lasting number, which a rank of release 0.4 does not show. An entry of an unfilled clone
+/// gets another one in each snapshot.
+pub fn likely_ino(snapshot: u32, shown: Ino) -> Ino {
+    Ino(inodes_behind(snapshot, shown).min_by_key(|ino| ino.number()).unwrap_or(shown).0 | SHOWN_BIT)
 }
 
 /// Follows the primary names from an inode up to the top of a snapshot, unless they lead elsewhere.

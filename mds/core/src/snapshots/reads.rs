@@ -13,14 +13,15 @@ use pando_proto::mon::Snapshot;
 use pando_proto::snapshots::{DIRECTORY, number_in};
 use pando_proto::{ClientId, Epoch, Errno, Error, Ino, Reason, SubtreeId};
 
+use super::changes::ChangesRead;
 use super::numbers::{number_in_path, path_of_number, unknown_number};
 use super::records::AtSnapshot;
 use super::tree::{Request, SnapshotTree};
 use super::{read_only, removed, sharing};
 use crate::Namespace;
 use crate::excerpt::{Excerpt, ReadContext, collect_all, for_shell};
-use crate::inode::Inode;
-use crate::interrupt::{Interrupt, OpResult};
+use crate::inode::{Inode, is_dir};
+use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::permission::Credentials;
 use crate::records::{Key, VersionKind};
 use crate::resolve::{checked_target, find};
@@ -49,20 +50,30 @@ pub struct PathRead {
     /// The present inode of the directory that has the snapshots.
     dir: Inode,
     request: Request,
+    /// The state of a `ListChanges` that has found its directory.
+    changes: Option<Box<ChangesRead>>,
 }
 
 impl Namespace {
     /// Returns the read that answers the operation which has just failed, if its path leads into `.snapshots`. Other
     /// operations keep their error EROFS.
     pub fn snapshot_read(&self, op: &Op, map: &Arc<ClusterMap>) -> Option<PathRead> {
-        use Op::{Access, GetXattr, ListXattr, ReadFile, Readdir, Readlink, Stat};
-        if !matches!(op, Stat(_) | Access(_) | ReadFile(_) | Readlink(_) | Readdir(_) | GetXattr(_) | ListXattr(_)) {
+        use Op::{Access, GetXattr, ListChanges, ListXattr, ReadFile, Readdir, Readlink, Stat};
+        if !matches!(
+            op,
+            Stat(_) | Access(_) | ReadFile(_) | Readlink(_) | Readdir(_) | GetXattr(_) | ListXattr(_) | ListChanges(_)
+        ) {
             return None;
         }
         let path = self.last_run.snapshot_path.clone()?;
         let root = self.config.root;
         let request = Request { map: Arc::clone(map), subtree: self.config.subtree, root, path, skipped_to: None };
-        Some(PathRead { operation: Operation { op: Some(op.clone()) }, dir: self.cached_inode(root)?.clone(), request })
+        Some(PathRead {
+            operation: Operation { op: Some(op.clone()) },
+            dir: self.cached_inode(root)?.clone(),
+            request,
+            changes: None,
+        })
     }
 }
 
@@ -80,8 +91,27 @@ impl PathRead {
             self.request.path = self.find_number(context, number)?;
         }
         let op = self.operation.op.as_ref();
-        let answer = |tree: &mut SnapshotTree<'_, '_>| op.and_then(|op| crate::ops::read(tree, op));
-        read_tree(&mut self.request, context, &self.dir, |tree| answer(tree).unwrap_or_else(|| Err(read_only().into())))
+        if let Some(Op::ListChanges(request)) = op
+            && self.changes.is_none()
+        {
+            let (top, snapshot) = read_tree(&mut self.request, context, &self.dir, |tree| {
+                let (top, inode) = find(tree, Credentials::new(request.caller.as_ref()), None, true)?;
+                if !is_dir(&inode) {
+                    return Err(Errno::ENOTDIR.into());
+                }
+                Ok((top, tree.entered.ok_or_else(|| invalid("the target of ListChanges names no snapshot"))?))
+            })?;
+            self.changes = Some(Box::new(ChangesRead::new(&self.request.map, snapshot, top, request)?));
+        }
+        if let Some(changes) = &mut self.changes {
+            return changes.run(context).map(Reply::ListChanges);
+        }
+        read_tree(&mut self.request, context, &self.dir, |tree| {
+            if let Some(Op::Readdir(request)) = op {
+                tree.only_names.clone_from(&request.only_names);
+            }
+            op.and_then(|op| crate::ops::read(tree, op)).unwrap_or_else(|| Err(read_only().into()))
+        })
     }
 
     /// Returns the path of the inode that shows a number. A file handle has nothing else.

@@ -59,11 +59,15 @@ impl AtSnapshot {
 
     /// Returns the entry of a directory with this name.
     pub(super) fn entry(self, excerpt: &mut Excerpt, dir: Ino, name: &Bytes) -> OpResult<Option<Entry>> {
-        let dentry = match excerpt.record::<DentryRecord>(Key::Dentry(dir, name.clone()))? {
-            Some(living) if self.has_seen(living.stamp) => Some(living),
-            _ => self.earlier_dentry(excerpt, dir, name, 0)?,
-        };
-        dentry.map(|dentry| self.entry_of(excerpt, name, dentry)).transpose()
+        self.dentry(excerpt, dir, name)?.map(|dentry| self.entry_of(excerpt, name, dentry)).transpose()
+    }
+
+    /// Does as [`Self::entry`], and reads no inode.
+    pub(super) fn dentry(self, excerpt: &mut Excerpt, dir: Ino, name: &Bytes) -> OpResult<Option<DentryRecord>> {
+        match excerpt.record::<DentryRecord>(Key::Dentry(dir, name.clone()))? {
+            Some(living) if self.has_seen(living.stamp) => Ok(Some(living)),
+            _ => self.earlier_dentry(excerpt, dir, name, 0),
+        }
     }
 
     /// Returns the version of a name that the snapshot has. The living name was read in this round at the latest.

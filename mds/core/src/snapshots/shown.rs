@@ -11,7 +11,7 @@ use pando_proto::snapshots::number_below;
 use rustc_hash::FxBuildHasher;
 
 use super::{FurtherName, copy_for, sharing, shown_number};
-use crate::inode::{Dentry, attr, cost};
+use crate::inode::{Dentry, attr, cost, encode, is_dir};
 
 /// The inodes in the cache of a rank, and the memory of each one at most (I8).
 const CACHED_INODES: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
@@ -100,7 +100,22 @@ impl Shown {
 
     /// Returns the attributes.
     pub fn attr(&self) -> Attr {
-        Attr { nlink: self.links, is_unfilled: false, lasting_ino: self.lasting_ino.0, ..attr(self.id, &self.inode) }
+        Attr {
+            nlink: self.links,
+            is_unfilled: false,
+            lasting_ino: self.lasting_ino.0,
+            origin_id: self.origin_id(),
+            ..attr(self.id, &self.inode)
+        }
+    }
+
+    /// Returns a hash of all that decides the entries of an unfilled clone, or 0 for other inodes.
+    fn origin_id(&self) -> u64 {
+        if !self.has_foreign_entries || !is_dir(&self.inode) {
+            return 0;
+        }
+        let Origin { snapshot, ino, takers, .. } = self.inode.origin.as_deref().cloned().unwrap_or_default();
+        number_below(Ino(ino), &encode(&Origin { snapshot, takers, ..Origin::default() })).0
     }
 
     /// Returns the dentry that leads to the inode.

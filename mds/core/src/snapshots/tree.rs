@@ -9,8 +9,8 @@ use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_proto::mds::{Attr, BodyRecord, Placement, Target};
 use pando_proto::mon::Snapshot;
-use pando_proto::snapshots::{DIRECTORY, name_of};
-use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
+use pando_proto::snapshots::{DIRECTORY, MAX_PAGE_ENTRIES, name_of};
+use pando_proto::{Errno, Error, Ino, Reason, SubtreeId, is_file_name};
 use rustc_hash::FxHashMap;
 
 use super::records::AtSnapshot;
@@ -19,7 +19,7 @@ use super::{Places, read_only, unknown};
 use crate::cache::names::Page;
 use crate::excerpt::{Excerpt, ReadContext, collect_all};
 use crate::inode::{Dentry, Inode, is_dir};
-use crate::interrupt::{Interrupt, OpResult};
+use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::object_history::sparse_objects;
 use crate::permission::{Credentials, READ, WRITE};
 use crate::pipeline::redo::decode_record;
@@ -27,8 +27,7 @@ use crate::records::Key;
 use crate::repair::lost_bytes;
 use crate::resolve::{RemainingPath, Tree};
 
-/// Entries in one page of a listing, and the bytes of their bodies.
-const MAX_PAGE_ENTRIES: u32 = 512;
+/// The bytes of the bodies in one page of a listing.
 const MAX_PAGE_BODY_BYTES: usize = 1 << 20;
 
 /// The part of a read that outlives its runs.
@@ -56,6 +55,8 @@ pub(super) struct SnapshotTree<'a, 'b> {
     listed: FxHashMap<Ino, Shown>,
     /// The snapshot that the path has entered.
     pub entered: Option<u32>,
+    /// A listing has only these names, unless there are none.
+    pub only_names: Vec<Bytes>,
 }
 
 fn leads_out() -> Interrupt {
@@ -71,7 +72,15 @@ impl<'a, 'b> SnapshotTree<'a, 'b> {
     /// Returns the tree of a directory that has this inode now.
     pub fn new(request: &'a mut Request, context: &'a mut ReadContext<'b>, dir: &Inode) -> Self {
         let way = vec![(Bytes::from_static(DIRECTORY.as_bytes()), Shown::list_of(request.root, dir))];
-        Self { places: Places::new(context.map), request, context, way, listed: FxHashMap::default(), entered: None }
+        Self {
+            places: Places::new(context.map),
+            request,
+            context,
+            way,
+            listed: FxHashMap::default(),
+            entered: None,
+            only_names: Vec::new(),
+        }
     }
 
     /// Returns the position of an inode in the way. The resolver names only inodes that it has passed.
@@ -141,6 +150,19 @@ impl<'a, 'b> SnapshotTree<'a, 'b> {
             Ok((snapshot.name.clone().into(), self.top(snapshot)?))
         });
         Ok((collect_all(entries)?, named.len() <= limit))
+    }
+
+    /// Returns a page of the entries that have one of [`Self::only_names`], and whether it is the last one.
+    fn list_chosen(&mut self, dir: &Shown, after: &Bytes, limit: usize) -> OpResult<(Vec<(Bytes, Shown)>, bool)> {
+        let names = std::mem::take(&mut self.only_names);
+        let is_sorted = names.is_sorted_by(|one, next| one < next);
+        if names.len() > MAX_PAGE_ENTRIES || !is_sorted || !names.iter().all(|name| is_file_name(name)) {
+            return Err(invalid("`only_names` has up to 512 names, in the order of their bytes"));
+        }
+        let look_up = |name: Bytes| Ok(self.entry(dir, &name)?.map(|shown| (name, shown)));
+        let mut found = collect_all(names.into_iter().filter(|name| name > after).map(look_up))?.into_iter().flatten();
+        let page = found.by_ref().take(limit).collect();
+        Ok((page, found.next().is_none()))
     }
 
     /// Returns the next page of a directory that has any entry, and whether it is the last one.
@@ -257,14 +279,16 @@ impl Tree for SnapshotTree<'_, '_> {
     }
 
     fn page_limits(&self) -> (u32, usize) {
-        (MAX_PAGE_ENTRIES, MAX_PAGE_BODY_BYTES)
+        (MAX_PAGE_ENTRIES as u32, MAX_PAGE_BODY_BYTES)
     }
 
     fn page(&mut self, dir: Ino, _inode: &Inode, after: &Bytes, limit: usize) -> OpResult<Page> {
         let (found, end) = if self.is_list(dir) {
             self.list_snapshots(after, limit)?
-        } else {
+        } else if self.only_names.is_empty() {
             self.list_directory(&self.shown(dir)?.clone(), after, limit)?
+        } else {
+            self.list_chosen(&self.shown(dir)?.clone(), after, limit)?
         };
         let entries = found.iter().map(|(name, shown)| (name.clone(), shown.dentry())).collect();
         self.listed = found.into_iter().map(|(_, shown)| (shown.id, shown)).collect();

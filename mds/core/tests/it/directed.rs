@@ -3,6 +3,7 @@
 //! This file has their shell. It serves one subtree, and makes each change durable at once.
 
 mod acls;
+mod changes;
 mod clone_ends;
 mod clones;
 mod copies;
@@ -211,6 +212,7 @@ impl Shell {
                 Outcome::NeedInos(shard) => {
                     self.ns.add_inos(Ino::new(shard, self.next_number).unwrap(), INOS_PER_RANGE);
                     self.next_number += INOS_PER_RANGE + 1;
+                    Arc::make_mut(&mut self.map).ino_cursors.insert(shard, self.next_number);
                 }
                 Outcome::NeedSpill(ino) => {
                     let (intent, _) = self.ns.begin_spill(ino, 0, &self.context).unwrap();

@@ -5,6 +5,7 @@
 //! All decisions are those of the cores, under a real cluster map. The files here only play the shells.
 
 mod cases;
+mod changes;
 mod client;
 mod clone_ends;
 mod clones;

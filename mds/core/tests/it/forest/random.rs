@@ -366,9 +366,15 @@ fn run(mut forest: Forest, steps: Vec<Step>) {
         forest.note_removed_names();
         forest.note_ended_entries();
         forest.continue_slow_read();
+        forest.continue_slow_changes(1 + usize::from(step.x % 4));
         for subtree in forest.subtrees() {
             while forest.at(subtree).ns.evict(100) {}
         }
+    }
+    // So each history with a snapshot has two to compare.
+    if let Some(first) = forest.open_snapshots().into_iter().find(|it| forest.cluster.open_snapshot(*it).is_some()) {
+        forest.take_snapshot(forest.snapshots.taken[&first].subtree, false);
+        forest.check_changes();
     }
     forest.end();
 }

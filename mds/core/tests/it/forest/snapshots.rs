@@ -24,7 +24,7 @@ use crate::random::check_attr;
 use crate::rig::{read_page, stored_key};
 
 /// Runs of one reader. The paths of the tests are short.
-const MAX_RUNS: usize = 200;
+const MAX_RUNS: usize = 2000;
 
 /// A snapshot that some subtree may take for open.
 pub struct Taken {
@@ -60,6 +60,7 @@ pub struct Snapshots {
     /// The identity of the readers, if it is limited.
     pub identity: Option<Rc<dyn Identity>>,
     slow_read: Option<SlowRead>,
+    pub slow_changes: Option<super::changes::SlowChanges>,
     tokens: Vec<HeldToken>,
     /// The bytes that were seen under each content id.
     contents: BTreeMap<String, Vec<u8>>,
@@ -93,6 +94,7 @@ impl Forest {
         let model = Rc::new(self.model.snapshot(self.map[&subtree].id));
         let has_ended = matches!(self.clones.get(&self.map[&subtree].id), Some(Some(end)) if end.has_come);
         self.snapshots.taken.insert(number, Taken { subtree, root, name, model, has_ended });
+        self.begin_slow_changes(number);
         number
     }
 
@@ -107,6 +109,7 @@ impl Forest {
             return;
         }
         self.check_snapshot(number);
+        self.check_changes();
         let removal = RemoveSnapshots { numbers: vec![number], ..Default::default() };
         self.propose(&change_of(Change::Remove(removal))).unwrap();
     }
@@ -127,7 +130,7 @@ impl Forest {
     }
 
     /// Gives a reader the records that it misses.
-    fn fetch_round(&self, excerpt: &mut Excerpt) {
+    pub(super) fn fetch_round(&self, excerpt: &mut Excerpt) {
         let missing = excerpt.take_missing().unwrap();
         self.add_records(excerpt, missing.expect("a reader without a result names records"));
         while let Some(missing) = excerpt.take_missing().unwrap() {
@@ -219,6 +222,7 @@ impl Forest {
 
     pub fn check_snapshots(&mut self) {
         self.check_marks();
+        self.check_changes();
         self.open_snapshots().into_iter().for_each(|number| self.check_snapshot(number));
     }
 
