@@ -173,7 +173,8 @@ impl Client {
         &self.guard.session
     }
 
-    pub(crate) fn caller(&self) -> Option<Caller> {
+    #[doc(hidden)]
+    pub fn caller(&self) -> Option<Caller> {
         Some(Caller::clone(&self.caller))
     }
 

@@ -194,6 +194,8 @@ pub struct DirEntry {
     metadata: Option<Metadata>,
     body: Option<Bytes>,
     is_lost: bool,
+    /// The objects of a file in a snapshot or in a clone.
+    pub(crate) shared: Option<mds::SharedObjects>,
 }
 
 impl DirEntry {
@@ -204,7 +206,8 @@ impl DirEntry {
         }
         let metadata = entry.attr.map(|attr| Metadata::from_proto(Some(attr))).transpose()?;
         let kind = FileKind::from_proto(entry.kind)?;
-        Ok(Self { name: entry.name, ino: entry.ino, kind, metadata, body: entry.body, is_lost: false })
+        let shared = entry.placement.and_then(|placement| placement.shared);
+        Ok(Self { name: entry.name, ino: entry.ino, kind, metadata, body: entry.body, is_lost: false, shared })
     }
 
     pub(crate) fn with_metadata(self, metadata: Metadata) -> Self {

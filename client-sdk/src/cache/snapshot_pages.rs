@@ -237,7 +237,7 @@ fn page_length(entries: &[DirEntry]) -> usize {
 /// Returns a copy that does not keep its message in memory (I8).
 fn detached(entry: &DirEntry) -> DirEntry {
     let body = entry.body.as_deref().map(Bytes::copy_from_slice);
-    DirEntry { name: Bytes::copy_from_slice(&entry.name), body, ..*entry }
+    DirEntry { name: Bytes::copy_from_slice(&entry.name), body, details: None, ..*entry }
 }
 
 #[cfg(test)]

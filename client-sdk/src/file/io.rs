@@ -34,7 +34,7 @@ const MAX_READ_BYTES: usize = 4 << 20;
 ///
 /// Dropping a `File` flushes and closes it in the background. Only [`close`](Self::close) and `flush` report errors.
 pub struct File {
-    open: Arc<OpenFile>,
+    pub(super) open: Arc<OpenFile>,
     /// True if all writes go to the end of the file.
     append: bool,
     /// The position of the next read or write through the traits.
@@ -261,7 +261,8 @@ impl File {
     }
 
     /// Returns the attributes in the newest answer, without a request.
-    pub(crate) fn last_metadata(&self) -> Result<Metadata> {
+    #[doc(hidden)]
+    pub fn last_metadata(&self) -> Result<Metadata> {
         self.open.last_metadata()
     }
 

@@ -1,5 +1,7 @@
 //! [`Dir`]: calls on the entries of one directory, as with openat(2).
 
+mod raw;
+
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -46,12 +48,15 @@ impl Dir {
         Ok(Self { client: client.clone(), path: lasting, ino: found.ino(), was_unfilled: found.as_proto().is_unfilled })
     }
 
-    pub(crate) fn client(&self) -> &Client {
+    #[doc(hidden)]
+    pub fn client(&self) -> &Client {
         &self.client
     }
 
     /// Returns a directory in this one whose number is known, without a request.
-    pub(crate) fn child(&self, name: &[u8], ino: u64) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn child(&self, name: &[u8], ino: u64) -> Self {
         let path = self.path.join(name);
         let base = Base { ino, subtree: self.path.start() };
         let path = if pando_proto::Ino(ino).is_in_snapshot() { path } else { path.relative_to(base) };

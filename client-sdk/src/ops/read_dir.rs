@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use pando_proto::mds::{ReaddirRequest, ReaddirResponse};
+use pando_proto::snapshots::MAX_PAGE_ENTRIES;
 use pando_proto::{Errno, MAX_NAME_BYTES};
 
 use crate::client::call;
@@ -84,6 +85,36 @@ impl Client {
 
     pub(crate) async fn list(&self, path: Checked, options: ReadDirOptions) -> Result<ReadDir> {
         self.list_after(path, OsStr::new(""), options).await
+    }
+
+    /// Returns the entries of a directory in a snapshot that have one of these names, which are sorted (R145).
+    pub(crate) async fn list_chosen(&self, path: &Checked, names: &[Bytes]) -> Result<ReadDir> {
+        let mut ready = VecDeque::new();
+        let mut rest = names;
+        while !rest.is_empty() {
+            let asked = &rest[..rest.len().min(MAX_PAGE_ENTRIES)];
+            let request = ReaddirRequest {
+                caller: self.caller(),
+                target: Some(path.target()),
+                want_attrs: true,
+                only_names: asked.to_vec(),
+                ..Default::default()
+            };
+            let page = check_page(call!(self, path, Readdir, request)?, Bytes::new())?;
+            let done = if page.end { asked.len() } else { asked.partition_point(|name| *name <= page.after).max(1) };
+            rest = &rest[done..];
+            ready.extend(add_missing_attributes(self, path, page).await?.entries);
+        }
+        let options = ReadDirOptions::default();
+        Ok(ReadDir {
+            client: self.clone(),
+            path: path.clone(),
+            options,
+            ready,
+            after: Bytes::new(),
+            end: true,
+            fetching: None,
+        })
     }
 
     pub(crate) async fn list_after(&self, path: Checked, after: &OsStr, options: ReadDirOptions) -> Result<ReadDir> {

@@ -62,6 +62,26 @@ fn is_refusal(error: &Error) -> bool {
     matches!(error.errno(), Errno::EACCES | Errno::EPERM)
 }
 
+/// Work that goes on in the background if its caller is dropped first.
+struct Cleanup(Option<futures_util::future::BoxFuture<'static, ()>>);
+
+impl Cleanup {
+    async fn run(&mut self) {
+        if let Some(work) = &mut self.0 {
+            work.await;
+        }
+        self.0 = None;
+    }
+}
+
+impl Drop for Cleanup {
+    fn drop(&mut self) {
+        if let Some((work, runtime)) = self.0.take().zip(tokio::runtime::Handle::try_current().ok()) {
+            runtime.spawn(work);
+        }
+    }
+}
+
 impl Client {
     /// Creates `to` as a copy of a directory, or of anything below `.snapshots`. The call takes the same time for any
     /// size. Afterwards, changes of one tree do not affect the other.
@@ -141,9 +161,13 @@ impl Client {
         call: impl FnOnce(u32) -> F,
     ) -> Result<T> {
         let hidden = self.take_snapshot(dir, CreateSnapshot { is_temporary: true, ..Default::default() }).await?;
-        let outcome = call(hidden.number).await;
+        let client = self.clone();
+        let dir = dir.clone();
         // If the removal fails, the snapshot ends with the session.
-        let _ = self.change_snapshot(dir, Change::Remove(name_of(hidden.number))).await;
+        let removal = async move { drop(client.change_snapshot(&dir, Change::Remove(name_of(hidden.number))).await) };
+        let mut cleanup = Cleanup(Some(Box::pin(removal)));
+        let outcome = call(hidden.number).await;
+        cleanup.run().await;
         outcome
     }
 

@@ -1,17 +1,29 @@
-//! The differences between two states of a tree, by a walk through both.
+//! The differences between two states of a tree, by a walk through both. Between two snapshots of one directory, the
+//! walk enters only the places that the rank has named (R145).
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, HashMap};
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use pando_proto::{Errno, Ino, Reason};
+use pando_cluster_map::Feature;
+use pando_mds_core::snapshots::{Changes, Scope};
+use pando_proto::snapshots::top_of;
+use pando_proto::{Errno, Ino, Reason, mds};
 use pando_rpc::ParallelWalk;
 
+use crate::path::by_ino;
 use crate::{Client, Dir, DirEntry, Error, FileKind, Metadata, ReadDir, ReadDirOptions, Result};
 
 /// Directories that are compared at the same time.
 const PARALLEL_DIRS: usize = 16;
+/// The bytes of one read, if contents have to be compared.
+const PIECE_BYTES: u64 = 1 << 20;
+
+/// The differences, and an error for each directory that could not be read.
+type Outcome = (Vec<Difference>, Vec<Error>);
 
 /// The way in which a path differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,13 +51,14 @@ pub struct Difference {
 }
 
 /// The directories at one path of the two trees.
-struct Pair {
+struct Pair<'a> {
     path: PathBuf,
     dirs: [Option<Dir>; 2],
     /// The attributes of the directories, if both exist.
     attributes: Option<[Metadata; 2]>,
-    /// Both are states of one tree, and a file that was opened for writing counts as changed.
-    compares_versions: bool,
+    changes: &'a Changes,
+    /// The entries that may differ.
+    scope: &'a Scope,
 }
 
 /// A path of both trees whose file has several names in one of them.
@@ -72,12 +85,14 @@ fn changed_links(links: Vec<Link>) -> impl Iterator<Item = Difference> {
 
 /// The result for one [`Pair`].
 #[derive(Default)]
-struct Compared {
+struct Compared<'a> {
     differences: Vec<Difference>,
-    below: Vec<Pair>,
+    below: Vec<Pair<'a>>,
     links: Vec<Link>,
     /// An entry was added, removed or replaced, which explains a new time of the directory.
     has_other_entries: bool,
+    /// A file with several names has come or gone with its directory. The rank has not named its other names.
+    has_moved_link: bool,
     /// The user may not read all of the directory.
     denied: Option<Error>,
 }
@@ -116,8 +131,12 @@ fn is_removed(dir: &Dir, error: &Error) -> bool {
 }
 
 /// Lists a directory. One that is missing, or was just removed, has no listing.
-async fn list(dir: Option<&Dir>) -> Result<Option<ReadDir>> {
+async fn list(dir: Option<&Dir>, scope: &Scope) -> Result<Option<ReadDir>> {
     let Some(dir) = dir else { return Ok(None) };
+    if !scope.is_whole {
+        let names = Vec::from_iter(scope.names.iter().cloned());
+        return dir.client().list_chosen(dir.checked(), &names).await.map(Some);
+    }
     match dir.read_dir_with(ReadDirOptions { metadata: true, ..Default::default() }).await {
         Err(error) if is_removed(dir, &error) => Ok(None),
         listing => listing.map(Some),
@@ -134,10 +153,24 @@ fn is_unreadable(error: &Error) -> bool {
     error.errno() == Errno::EACCES || error.reason() == pando_proto::Reason::Corrupt
 }
 
-impl Pair {
+/// Returns true if the attributes are those of one inode in two snapshots.
+fn is_one_inode([before, after]: [&Metadata; 2]) -> bool {
+    before.is_in_snapshot() && after.is_in_snapshot() && before.as_proto().lasting_ino == after.as_proto().lasting_ino
+}
+
+impl<'a> Pair<'a> {
     /// Compares the entries of the directories, and then the directories themselves.
-    async fn compare(self) -> Result<Compared> {
+    async fn compare(self) -> Result<Compared<'a>> {
         let mut found = Compared::default();
+        for name in self.scope.passages.keys() {
+            found.below.push(Self {
+                path: self.path.join(OsStr::from_bytes(name)),
+                dirs: self.dirs.each_ref().map(|dir| dir.as_ref().map(|dir| dir.below(name))),
+                attributes: None,
+                changes: self.changes,
+                scope: self.changes.scope_below(self.scope, name),
+            });
+        }
         match self.merge_listings(&mut found).await {
             Err(error) if is_unreadable(&error) => found.denied = Some(error),
             outcome => outcome?,
@@ -169,8 +202,10 @@ impl Pair {
         Ok(before != after)
     }
 
-    async fn merge_listings(&self, found: &mut Compared) -> Result<()> {
-        let mut listings: [_; 2] = tokio::try_join!(list(self.dirs[0].as_ref()), list(self.dirs[1].as_ref()))?.into();
+    async fn merge_listings(&self, found: &mut Compared<'a>) -> Result<()> {
+        let [old, new] = &self.dirs;
+        let mut listings: [_; 2] =
+            tokio::try_join!(list(old.as_ref(), self.scope), list(new.as_ref(), self.scope))?.into();
         let mut heads = [next_of(&mut listings[0]).await?, next_of(&mut listings[1]).await?];
         loop {
             let order = match &heads {
@@ -186,11 +221,32 @@ impl Pair {
                     entries[side] = std::mem::replace(&mut heads[side], next_of(&mut listings[side]).await?);
                 }
             }
-            self.compare_entries(&entries, found);
+            let has_other_bytes = self.has_unreported_write(&entries).await?;
+            self.compare_entries(&entries, has_other_bytes, found);
         }
     }
 
-    fn compare_entries(&self, entries: &[Option<DirEntry>; 2], found: &mut Compared) {
+    /// Returns true if a file has equal attributes in two snapshots, but other bytes. A writer changes the objects first,
+    /// and may die before its report. The file then has another vintage (R102).
+    async fn has_unreported_write(&self, entries: &[Option<DirEntry>; 2]) -> Result<bool> {
+        let ([Some(old), Some(new)], [Some(old_dir), Some(new_dir)]) = (entries, &self.dirs) else { return Ok(false) };
+        let Some((before, after)) = old.metadata().zip(new.metadata()) else { return Ok(false) };
+        if old.shared == new.shared || files_differ(before, after) || !is_one_inode([before, after]) {
+            return Ok(false);
+        }
+        let entry = mds::DirEntry { name: new.name_bytes().clone(), ..mds::DirEntry::default() };
+        let comparing = async {
+            let (old, new) = tokio::try_join!(old_dir.open_listed(entry.clone()), new_dir.open_listed(entry.clone()))?;
+            old.has_same_bytes(&new, PIECE_BYTES, std::future::ready).await
+        };
+        match Box::pin(comparing).await {
+            // R115: a repair has marked the file.
+            Err(error) if error.errno() == Errno::EIO && !error.is_retryable() => Ok(true),
+            is_same => Ok(!is_same?),
+        }
+    }
+
+    fn compare_entries(&self, entries: &[Option<DirEntry>; 2], has_other_bytes: bool, found: &mut Compared<'a>) {
         let mut attributes = None;
         let (entry, kind) = match entries {
             [None, None] => return,
@@ -206,8 +262,7 @@ impl Pair {
                     return;
                 };
                 attributes = Some([before.clone(), after.clone()]);
-                let has_writer = self.compares_versions && before.version() != after.version();
-                let differs = !after.is_dir() && (has_writer || files_differ(before, after));
+                let differs = !after.is_dir() && (has_other_bytes || files_differ(before, after));
                 (new, differs.then_some(DifferenceKind::Changed))
             }
         };
@@ -221,20 +276,30 @@ impl Pair {
             && files.iter().any(|file| !file.is_dir() && file.nlink() > 1)
         {
             let difference = Difference { path: path.clone(), kind: DifferenceKind::Changed, file_kind: entry.kind() };
+            let is_other_dir = self.attributes.as_ref().is_some_and(|dirs| !is_one_inode(dirs.each_ref()));
+            found.has_moved_link |= is_other_dir && !is_one_inode(files.each_ref());
             found.links.push(Link { difference, inos: files.each_ref().map(Metadata::ino) });
         }
         if entry.kind() == FileKind::Directory {
             let child = |side: usize| {
                 entries[side].as_ref().zip(self.dirs[side].as_ref()).map(|(it, dir)| dir.child(it.name(), it.ino()))
             };
-            found.below.push(Self { path, dirs: [child(0), child(1)], attributes, ..*self });
+            found.below.push(Self::new(path, [child(0), child(1)], attributes, self.changes));
         }
+    }
+
+    fn new(path: PathBuf, dirs: [Option<Dir>; 2], attributes: Option<[Metadata; 2]>, changes: &'a Changes) -> Self {
+        let scope = attributes.as_ref().map(|[before, after]| changes.scope(before.as_proto(), after.as_proto()));
+        Self { path, dirs, attributes, changes, scope: scope.unwrap_or(Scope::whole()) }
     }
 }
 
 impl Client {
     /// Returns the differences between two states of a tree, sorted by path: snapshots, the living tree, or a clone.
-    /// The call lists both trees, and compares attributes. It reads no contents.
+    /// The call compares attributes. It reads a content only if a writer may have changed it without them.
+    ///
+    /// Between two snapshots of one directory, the cost follows the changes. So does that between a snapshot and its
+    /// living directory, if the user may make a temporary snapshot. Otherwise the call lists both trees.
     ///
     /// Errors: ENOENT, ENOTDIR, EACCES; ESTALE if a snapshot ends meanwhile.
     pub async fn diff(&self, old: impl AsRef<Path>, new: impl AsRef<Path>) -> Result<Vec<Difference>> {
@@ -251,39 +316,71 @@ impl Client {
         old: impl AsRef<Path>,
         new: impl AsRef<Path>,
     ) -> Result<(Vec<Difference>, Vec<Error>)> {
-        self.compare_trees([old.as_ref(), new.as_ref()], false).await
-    }
-
-    /// Returns the first difference between two snapshots of one tree. A writer may have changed bytes, but no time yet.
-    pub(super) async fn first_change(&self, old: &Path, new: &Path) -> Result<Option<Difference>> {
-        let (differences, denied) = self.compare_trees([old, new], true).await?;
-        denied.into_iter().next().map_or(Ok(differences.into_iter().next()), Err)
-    }
-
-    async fn compare_trees(
-        &self,
-        [old, new]: [&Path; 2],
-        compares_versions: bool,
-    ) -> Result<(Vec<Difference>, Vec<Error>)> {
         let old = self.open_dir(old).await?;
         let new = self.open_dir(new).await?;
-        let attributes = Some([self.stat(old.checked(), false).await?, self.stat(new.checked(), false).await?]);
-        let top = Pair { path: PathBuf::new(), dirs: [Some(old), Some(new)], attributes, compares_versions };
-        let mut walk = ParallelWalk::new(PARALLEL_DIRS, vec![top], Pair::compare);
-        let mut differences = Vec::new();
-        let mut denied = Vec::new();
-        let mut links = Vec::new();
-        while let Some(compared) = walk.next().await {
-            let compared = compared?;
-            differences.extend(compared.differences);
-            denied.extend(compared.denied);
-            links.extend(compared.links);
-            walk.add(compared.below);
+        match self.compare_with_present(&old, &new).await {
+            Some(outcome) => Ok(outcome),
+            None => compare_trees(old, new).await,
         }
-        differences.extend(changed_links(links));
-        differences.sort_by(|one, other| (&one.path, one.kind).cmp(&(&other.path, other.kind)));
-        differences.dedup();
-        denied.sort_by(|one: &Error, other| one.path().cmp(&other.path()));
-        Ok((differences, denied))
     }
+
+    /// Compares with a temporary snapshot instead of the living directory `new`. Returns `None` if that is not possible.
+    async fn compare_with_present(&self, old: &Dir, new: &Dir) -> Option<Outcome> {
+        let place = old.checked().target();
+        let (_, path) = place.in_snapshot()?;
+        let subtree = old.checked().start();
+        let root = new.checked().replaced_by(by_ino(place.base), subtree);
+        if Ino(new.ino()).is_in_snapshot() || !self.map().supports(Feature::ChangeLists) {
+            return None;
+        }
+        if self.stat(&root.join(path), false).await.ok()?.ino() != new.ino() {
+            return None;
+        }
+        let compare = |number| async move {
+            let present = new.checked().replaced_by(top_of(Ino(place.base), number).join(path), subtree);
+            compare_trees(old.clone(), Dir::find(self, &present, false).await?).await
+        };
+        self.with_hidden_snapshot(&root, compare).await.ok()
+    }
+}
+
+async fn compare_trees(old: Dir, new: Dir) -> Result<Outcome> {
+    let changes = new.changes_against(&old, Vec::new()).await?;
+    let client = new.client();
+    let attributes = [client.stat(old.checked(), false).await?, client.stat(new.checked(), false).await?];
+    let dirs = [Some(old), Some(new)];
+    let (outcome, has_moved_link) =
+        walk(Pair::new(PathBuf::new(), dirs.clone(), Some(attributes.clone()), &changes)).await?;
+    if has_moved_link && changes.are_known() {
+        return Ok(walk(Pair::new(PathBuf::new(), dirs, Some(attributes), &Changes::default())).await?.0);
+    }
+    Ok(outcome)
+}
+
+/// Compares two trees. Also returns true if any directory [has a moved link](Compared::has_moved_link).
+async fn walk(top: Pair<'_>) -> Result<(Outcome, bool)> {
+    let mut walk = ParallelWalk::new(PARALLEL_DIRS, vec![top], Pair::compare);
+    let mut differences = Vec::new();
+    let mut denied = Vec::new();
+    let mut links = Vec::new();
+    let mut has_moved_link = false;
+    while let Some(compared) = walk.next().await {
+        let compared = compared?;
+        differences.extend(compared.differences);
+        denied.extend(compared.denied);
+        links.extend(compared.links);
+        has_moved_link |= compared.has_moved_link;
+        walk.add(compared.below);
+    }
+    differences.extend(changed_links(links));
+    differences.sort_by(|one, other| (&one.path, one.kind).cmp(&(&other.path, other.kind)));
+    differences.dedup();
+    denied.sort_by(|one: &Error, other| one.path().cmp(&other.path()));
+    Ok(((differences, denied), has_moved_link))
+}
+
+#[cfg(test)]
+#[allow(dead_code, reason = "the compiler checks that programs can spawn the call")]
+fn diff_is_send(client: &Client) -> impl Send {
+    client.diff("/old", "/new")
 }

@@ -1,0 +1,89 @@
+//! The calls of a [`Dir`] for comparisons and for the mirror. They are internal to Pando.
+
+use pando_cluster_map::Feature;
+use pando_mds_core::snapshots::Changes;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Answer;
+use pando_proto::mds::{Caller, DirEntry, ListChangesRequest, Target};
+use pando_proto::snapshots::SHOWN_BIT;
+
+use super::Dir;
+use crate::client::call;
+use crate::file::OpenFile;
+use crate::path::Checked;
+use crate::{File, OpenOptions, Reason, Result};
+
+/// A list of changes may take so many times as long as another call.
+const DEADLINES_FOR_CHANGES: u32 = 5;
+
+#[doc(hidden)]
+impl Dir {
+    /// Returns the place of a relative path, without a request. An empty path leads to the directory itself.
+    #[must_use]
+    pub fn below(&self, path: &[u8]) -> Self {
+        if path.is_empty() { self.clone() } else { self.child(path, SHOWN_BIT) }
+    }
+
+    /// Finds the directory again, with its present subtree. A symlink is not followed.
+    pub async fn found_again(&self) -> Result<Self> {
+        Self::find(&self.client, &self.path, false).await
+    }
+
+    /// Returns the directory with another path in its errors.
+    #[must_use]
+    pub fn shown_as(mut self, path: &[u8]) -> Self {
+        self.path = Checked::default().join(path).replaced_by(self.path.target(), self.path.start());
+        self
+    }
+
+    /// Returns the path that errors name.
+    pub fn shown_path(&self) -> &[u8] {
+        self.path.original()
+    }
+
+    /// Returns the user of the requests, and their target.
+    pub fn caller_and_target(&self) -> (Option<Caller>, Target) {
+        (self.client.caller(), self.path.target())
+    }
+
+    /// Sends a request to the subtree of the directory.
+    pub async fn request(&self, op: Op) -> Result<Answer> {
+        self.client.run(op, &self.path).await
+    }
+
+    /// Creates a file without a name (R98).
+    pub async fn create_unnamed(&self, mode: u32, size: u64) -> Result<File> {
+        let mut options = OpenOptions::new();
+        options.write(true).unnamed(true).mode(mode).size_hint(size);
+        Ok(File::new(OpenFile::open(&self.client, &self.path, &options).await?, false))
+    }
+
+    /// Opens a file of a directory in a snapshot. That needs no request if the entry has the body or the objects.
+    pub async fn open_listed(&self, entry: DirEntry) -> Result<File> {
+        let path = self.path.join(&entry.name);
+        let open = match OpenFile::from_listing(&self.client, path.clone(), entry) {
+            Some(open) => open,
+            None => OpenFile::open_in_snapshot(&self.client, &path, true, false).await?.0,
+        };
+        Ok(File::new(open, false))
+    }
+
+    /// Asks where this directory may differ from another one (R145). Nothing is known unless both are in snapshots of one
+    /// directory. The `files` of the later snapshot count as changed.
+    pub async fn changes_against(&self, other: &Self, files: Vec<u64>) -> Result<Changes> {
+        let [own, of_other] = [self, other].map(|dir| dir.path.target());
+        let is_possible = own.base == of_other.base && self.client.map().supports(Feature::ChangeLists);
+        let (later, since) = match own.in_snapshot().zip(of_other.in_snapshot()) {
+            Some(((one, _), (another, _))) if is_possible => {
+                (if one < another { other } else { self }, one.min(another))
+            }
+            _ => return Ok(Changes::default()),
+        };
+        let client = self.client.with_deadline(self.client.deadline().saturating_mul(DEADLINES_FOR_CHANGES));
+        let request = ListChangesRequest { caller: client.caller(), target: Some(later.path.target()), since, files };
+        match call!(client, &later.path, ListChanges, request) {
+            Err(error) if error.reason() == Reason::Timeout => Ok(Changes::default()),
+            answer => Ok(answer?.into()),
+        }
+    }
+}
