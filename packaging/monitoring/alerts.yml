@@ -108,6 +108,13 @@ groups:
         labels: { severity: warning }
         annotations: { summary: "The schedule of {{ $labels.subtree }} makes no snapshots: `pando health` has its path and the cause." }
 
+      # Raise the limit if your mirrors run less often than each half hour.
+      - alert: PandoMirrorBehind
+        expr: time() - max by (job, mirror) (pando_cluster_mirror_state_timestamp_seconds) > 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The last complete state of the mirror {{ $labels.mirror }} is over an hour old: see `pando mirror status`." }
+
       - alert: PandoSlowCommits
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(pando_osd_commit_duration_seconds_bucket[5m]))) > 1
         for: 10m

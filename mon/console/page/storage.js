@@ -1,8 +1,9 @@
-// The page Storage: pools, the usage of directories, clones, the disks of the OSDs, and the caches of the ranks.
+// The page Storage: pools, the usage of directories, mirrors, clones, the disks of the OSDs, and the caches of the ranks.
 
 import { CloneList } from "./clones.js";
 import { element, render } from "./dom.js";
 import { byteRate, bytes, count, latency, percent, roughTime, timeUntilFull } from "./format.js";
+import { mirrors } from "./mirrors.js";
 import { quotasAndTrashes, UsageMap } from "./usage.js";
 import { badge, bar, card, empty, figure, legend, table } from "./widgets.js";
 
@@ -54,6 +55,7 @@ export class StoragePage {
     render(
       this.rest,
       quotasAndTrashes(activity.directories),
+      mirrors(activity),
       this.clones.card(),
       card("OSDs", osds.length > 0 ? table(OSD_COLUMNS, osds) : empty("No OSD has registered: start a `pando-osd`.")),
       element(

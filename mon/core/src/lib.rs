@@ -13,6 +13,7 @@
 //! | `features` | feature levels, for updates of one daemon after the other |
 //! | `history` | the check that a map continues an earlier one |
 //! | `losses` | the placement groups that have lost data since the last clean check |
+//! | `mirrors` | the names of the snapshots of mirrors, and the status that follows from them |
 //! | `recovery` | the saved copy of the map, and the map after the loss of the mons |
 //! | `token_expiry` | the periods after which object tokens and tombstones expire |
 //! | `access`, `rights` | the owners of sessions, and the maps of clients; the rights of users to subtrees |
@@ -42,6 +43,7 @@ mod location;
 mod losses;
 mod map;
 mod metadata_pool;
+pub mod mirrors;
 pub mod placement;
 mod quotas;
 pub mod reachability;

@@ -56,7 +56,7 @@ pub(super) fn routes() -> Router<Arc<Mon>> {
     add_files!(router, "image/svg+xml", ["icon.svg"]);
     add_files!(router, "text/javascript", ["main.js", "api.js", "dom.js", "format.js", "widgets.js", "chart.js"]);
     add_files!(router, "text/javascript", ["overview.js", "storage.js", "clients.js", "members.js"]);
-    add_files!(router, "text/javascript", ["usage.js", "clones.js", "treemap.js", "client_list.js"]);
+    add_files!(router, "text/javascript", ["usage.js", "clones.js", "mirrors.js", "treemap.js", "client_list.js"]);
     add_files!(router, "text/javascript", ["subtrees.js", "lanes.js", "details.js"]);
     router
 }

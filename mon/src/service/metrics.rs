@@ -1,10 +1,12 @@
 //! The pages of a mon for Prometheus: its metrics, and the list of the daemons that have some.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
 use axum::routing::get;
 use axum::{Extension, Json, Router};
+use pando_cluster_map::mirrors::Role;
 use pando_metrics::{Scrape, check_viewer};
 use pando_mon_client::Awaited;
 use pando_proto::mon::admin_service_server::AdminService as _;
@@ -51,6 +53,7 @@ async fn scrape(State(mon): State<Arc<Mon>>, Extension(caller): Extension<HttpCa
         add_storage(&mut scrape, &state);
         add_directories(&mut scrape, &state);
         add_schedules(&mut scrape, &state);
+        add_mirrors(&mut scrape, &state);
         add_jobs(&mut scrape, &state);
     }
     Ok(scrape)
@@ -124,6 +127,16 @@ fn add_storage(scrape: &mut Scrape, ClusterState { known, status, .. }: &Cluster
 fn add_schedules(scrape: &mut Scrape, ClusterState { schedules, .. }: &ClusterState) {
     let failing = schedules.iter().map(|(subtree, failure)| (*subtree, failure.is_some().into()));
     scrape.values("schedule_failing", "1 if a snapshot of the schedule is overdue.", "subtree", failing);
+}
+
+fn add_mirrors(scrape: &mut Scrape, ClusterState { map, .. }: &ClusterState) {
+    // Both ends of a mirror may be in this cluster.
+    let mut times = BTreeMap::new();
+    for (_, it) in map.mirrors().into_iter().filter(|(_, status)| status.role != Role::Promoted) {
+        times.insert(it.newest.id.to_string(), it.complete.unwrap_or(it.newest).millis as f64 / 1e3);
+    }
+    let help = "Time of the last complete state of the mirror, or the begin of its first round.";
+    scrape.values("mirror_state_timestamp_seconds", help, "mirror", times);
 }
 
 /// Adds the status of the background jobs. The label is `name`, because Prometheus sets `job` itself.

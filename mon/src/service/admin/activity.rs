@@ -54,6 +54,7 @@ pub(super) fn summarize(
         used_bytes: status.used_bytes,
         writable_bytes: status.writable_bytes,
         directories: super::directories::largest(directories),
+        mirrors: super::directories::mirrors(&map),
     }
 }
 

@@ -1,0 +1,19 @@
+// The ends of mirrors, on the page Storage.
+
+import { element } from "./dom.js";
+import { roughTime } from "./format.js";
+import { card, table } from "./widgets.js";
+
+/** Returns the card, or nothing in a cluster without a mirror. */
+export function mirrors({ mirrors, at_millis }) {
+  if (mirrors.length === 0) return [];
+  const age = (mirror) => roughTime(Math.max(0, at_millis - mirror.state_millis) / 1000);
+  const columns = [
+    ["Directory", "wide", (mirror) => element("b", mirror.path)],
+    ["Mirror", "number", (mirror) => mirror.id],
+    ["Role", "number", (mirror) => mirror.role],
+    ["Last complete state", "number", (mirror) => (mirror.has_state ? `${age(mirror)} old` : "none yet")],
+    ["Round", "number", (mirror) => (mirror.is_in_round ? "unfinished" : "–")],
+  ];
+  return card("Mirrors", table(columns, mirrors));
+}
