@@ -7,6 +7,7 @@ mod daemon;
 mod files;
 mod find;
 mod fsck;
+mod mirror;
 mod mount;
 mod pool;
 mod quota;
@@ -38,6 +39,7 @@ pub use files::{
 };
 pub use find::{Comparison, FileType, FindArgs, with_long_flags};
 pub use fsck::FsckArgs;
+pub use mirror::{MirrorArgs, MirrorCommand};
 pub use mount::{MountArgs, UmountArgs, UpdateMountArgs, WarmArgs, as_mount_options};
 pub use pool::{PoolCommand, PoolName};
 pub use quota::{Limits as QuotaLimits, QuotaCommand};
@@ -173,6 +175,9 @@ pub enum Command {
     ///
     /// The exit code is that of the program. $PANDO_BACKUP_CONFIG names a file with the output of `pando config export`.
     Backup(BackupArgs),
+    /// Keep a copy of a directory in another cluster, and take it over after a disaster.
+    #[command(subcommand)]
+    Mirror(MirrorCommand),
     /// Carry settings, users, rights, quotas, trashes and schedules to another cluster.
     #[command(subcommand)]
     Config(ConfigCommand),

@@ -259,6 +259,15 @@ impl From<pando_client::Error> for Failure {
     }
 }
 
+impl From<pando_mirror::MirrorError> for Failure {
+    fn from(error: pando_mirror::MirrorError) -> Self {
+        match error {
+            pando_mirror::MirrorError::Call(error) => error.into(),
+            other => Self::Local(other.to_string()),
+        }
+    }
+}
+
 impl From<pando_proto::Error> for Failure {
     fn from(error: pando_proto::Error) -> Self {
         Self::Operation(error, None)

@@ -17,7 +17,7 @@ use crate::output::text_of;
 const LOCAL_COMMANDS: [&str; 11] =
     ["up", "daemon", "mount", "umount", "update-mount", "csi", "warm", "bench", "secure", "man", "config"];
 /// The last words of the commands that change nothing in the cluster.
-const READING_COMMANDS: [&str; 9] = ["ls", "list", "cat", "get", "stat", "du", "find", "diff", "explain"];
+const READING_COMMANDS: [&str; 10] = ["status", "ls", "list", "cat", "get", "stat", "du", "find", "diff", "explain"];
 
 /// The paths in the cluster that the user has typed. Global, because each error that is printed needs them.
 static TYPED: OnceLock<Vec<PathBuf>> = OnceLock::new();
@@ -50,7 +50,7 @@ impl<'a> Verb<'a> {
 
     fn is_local(&self, id: &str) -> bool {
         match (self.names.first().copied(), id) {
-            (_, "credential")
+            (_, "credential" | "to_credential" | "http_cert")
             | (Some("put" | "get"), "local")
             | (Some("backup" | "run"), "at")
             | (Some("user"), "dir") => true,

@@ -68,6 +68,22 @@ impl Progress {
         self.bar.inc(FILE_COST_BYTES + bytes);
     }
 
+    /// Takes the files and bytes that somebody else has counted.
+    pub fn set(&self, done: (u64, u64), found: (u64, u64)) {
+        for (count, (files, bytes)) in [(&self.done, done), (&self.found, found)] {
+            count.files.store(files, Ordering::Relaxed);
+            count.bytes.store(bytes, Ordering::Relaxed);
+        }
+        let cost = |(files, bytes): (u64, u64)| (files * FILE_COST_BYTES).saturating_add(bytes);
+        self.bar.set_length(cost(found));
+        self.bar.set_position(cost(done));
+    }
+
+    /// Returns the text of the bar, for a log.
+    pub fn line(&self) -> String {
+        counts_text(self.done.get(), self.found.get(), self.bar.elapsed())
+    }
+
     /// Prints something above the bar.
     pub fn print(&self, print: impl FnOnce()) {
         self.bar.suspend(print);

@@ -56,6 +56,11 @@ impl Session {
         Self { mons, credential, json: false, is_verbose: false, timeout: None, uid: 0, gid: 0, names_user: false }
     }
 
+    /// Returns the session of the same command with another cluster.
+    pub fn elsewhere(&self, mons: Vec<String>, credential: Option<PathBuf>) -> Self {
+        Self { mons, credential, ..*self }
+    }
+
     /// Returns the user and the group of `--uid` and `--gid`.
     pub fn ids(&self) -> (u32, u32) {
         (self.uid, self.gid)
@@ -77,7 +82,13 @@ impl Session {
 
     /// Begins a client session. Close it with [`finish`].
     pub async fn client(&self) -> Result<Client, Failure> {
-        self.builder()?.connect().await.map_err(|error| self.unreachable(error.into()))
+        self.client_of("pando command").await
+    }
+
+    /// Begins a client session that `pando session ls` shows with the name of a program.
+    pub async fn client_of(&self, program: &str) -> Result<Client, Failure> {
+        let builder = self.builder()?.description(format!("{program}, pid {}", std::process::id()));
+        builder.connect().await.map_err(|error| self.unreachable(error.into()))
     }
 
     /// Runs a command with a client session of its own.
@@ -103,8 +114,7 @@ impl Session {
             .user(self.uid, self.gid, [])
             .reduced_map(true)
             .deadline(self.call_limit())
-            .connect_limit(self.connect_limit())
-            .description(format!("pando command, pid {}", std::process::id())))
+            .connect_limit(self.connect_limit()))
     }
 
     /// Connects to the mons only, without a session.

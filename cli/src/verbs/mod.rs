@@ -23,6 +23,7 @@ pub mod health;
 pub mod inline;
 pub mod ln;
 pub mod ls;
+pub mod mirror;
 pub mod mkdir;
 pub mod mon;
 pub mod mount;

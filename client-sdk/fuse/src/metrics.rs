@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use fuser::Errno;
-use http::StatusCode;
 use pando_client::{Cache, SnapshotCache};
 use pando_metrics::{Counter, CounterVec, HistogramVec, Metrics, Scrape};
-use pando_proto::{Error, Reason};
+use pando_proto::Error;
 use pando_rpc::{HttpCaller, HttpPort, HttpRefusal};
 
 use crate::options::MountOptions;
@@ -28,16 +27,9 @@ pub struct MountMetrics {
 }
 
 /// Listens on the port for metrics, if the options name one.
-///
-/// The credential of a client is not valid for a server. So a mount uses TLS only with a certificate of its own.
 pub async fn bind(options: &MountOptions) -> Result<Option<HttpPort>, Error> {
-    let Some(http) = &options.http else { return Ok(None) };
-    if options.credential.is_some() && http.certificate.is_none() && !http.listen.ip().is_loopback() {
-        let cure = "the metrics of a secured mount need TLS: add the option http_cert=FILE, or use http=127.0.0.1:PORT";
-        return Err(Error::new(Reason::InvalidRequest, cure));
-    }
-    let credential = options.credential.as_deref().filter(|_| http.certificate.is_some());
-    HttpPort::bind(Some(http), credential, None).await
+    let cure = "the metrics of a secured mount need TLS: add the option http_cert=FILE, or use http=127.0.0.1:PORT";
+    pando_metrics::bind_for_client(options.http.as_ref(), options.credential.as_deref(), cure).await
 }
 
 impl MountMetrics {
@@ -79,14 +71,7 @@ impl MountMetrics {
         snapshot: &SnapshotCache,
         waiting: usize,
     ) -> Result<Scrape, HttpRefusal> {
-        // The map of a client has no users, so a mount cannot know the role of a certificate (R73).
-        let is_known = caller.identity.as_ref().is_some_and(|it| !cache.client().map().access.is_revoked(it));
-        if caller.is_guarded() && !is_known {
-            return Err(HttpRefusal(
-                StatusCode::UNAUTHORIZED,
-                "this page needs a credential of the cluster".to_owned(),
-            ));
-        }
+        pando_metrics::check_member(caller, &cache.client().map().access)?;
         let mut scrape = self.metrics.scrape();
         let contents = cache.contents();
         let kinds = [

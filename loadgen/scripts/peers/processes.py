@@ -148,6 +148,13 @@ class Processes:
                 raise Failure(f"waited {timeout:g} s in vain for {subject}")
             time.sleep(0.2)
 
+    def cpu_seconds(self) -> float:
+        """Returns the CPU time of the daemons, the mounts and the ended programs."""
+        pids = run("pgrep", "-s", ",".join(str(daemon.pid) for daemon in self.daemons.values())).split()
+        stats = (Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2] for pid in pids)
+        ticks = sum(int(field) for stat in stats for field in stat.split()[11:13])
+        return ticks / os.sysconf("SC_CLK_TCK") + os.times().children_user + os.times().children_system
+
     def close(self) -> None:
         """Ends all processes and mounts, and removes the directory."""
         # No daemon shuts down in order: the data are of no use any more. The end of a mount program also frees the

@@ -19,5 +19,5 @@ mod work_meter;
 pub use latencies::Latencies;
 pub use prometheus::{Counter, CounterVec, Histogram, HistogramVec};
 pub use registry::{Metrics, Scrape};
-pub use routes::{check_viewer, routes, serve};
+pub use routes::{bind_for_client, check_member, check_viewer, routes, serve};
 pub use work_meter::{MAX_REPORTED_CLIENTS, WorkMeter};

@@ -1,5 +1,6 @@
 //! The page `/metrics`, and the check of its readers (R77).
 
+use std::path::Path;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
@@ -7,7 +8,9 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use pando_grammar::http::HttpOptions;
 use pando_proto::access::AccessList;
+use pando_proto::{Error, Reason};
 use pando_rpc::{HttpCaller, HttpPort, HttpRefusal, Shutdown};
 
 use crate::Scrape;
@@ -32,6 +35,30 @@ pub fn check_viewer(caller: &HttpCaller, list: &AccessList) -> Result<(), HttpRe
         }
         checked => checked.map(drop),
     }
+}
+
+/// Refuses a caller of a secured client that has no credential of the cluster. The map of a client has no users, so the
+/// client cannot know the role of a certificate (R73).
+pub fn check_member(caller: &HttpCaller, list: &AccessList) -> Result<(), HttpRefusal> {
+    if caller.is_guarded() && caller.identity.as_ref().is_none_or(|identity| list.is_revoked(identity)) {
+        return Err(HttpRefusal(StatusCode::UNAUTHORIZED, "this page needs a credential of the cluster".to_owned()));
+    }
+    Ok(())
+}
+
+/// Listens on the port of a client, if it has one. `cure` is the error for a port that lacks TLS.
+///
+/// The credential of a client is not valid for a server. So a client uses TLS only with a certificate of its own.
+pub async fn bind_for_client(
+    http: Option<&HttpOptions>,
+    credential: Option<&Path>,
+    cure: &str,
+) -> Result<Option<HttpPort>, Error> {
+    let Some(http) = http else { return Ok(None) };
+    if credential.is_some() && http.certificate.is_none() && !http.listen.ip().is_loopback() {
+        return Err(Error::new(Reason::InvalidRequest, cure));
+    }
+    HttpPort::bind(Some(http), http.certificate.as_ref().and(credential), None).await
 }
 
 /// Returns the pages of a port that has only metrics. `scrape` checks the caller, and returns the figures.

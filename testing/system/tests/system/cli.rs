@@ -15,6 +15,7 @@ mod full;
 mod health;
 mod hosts;
 mod limits;
+mod mirror;
 mod mount;
 mod mount_caches;
 mod mount_datasets;

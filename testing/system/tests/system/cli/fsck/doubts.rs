@@ -248,3 +248,29 @@ async fn r125_an_older_copy_of_an_inode_gives_no_zeros_for_deleted_objects() {
     }
     assert!(problems(site, "fsck").is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: .ci/run runs it"]
+async fn r146_a_loss_at_the_source_stops_the_mirror() {
+    let mut doomed = Doomed::start().await;
+    let options = pando_local_cluster::Options { osds: 1, replicas: 1, ..Default::default() };
+    let target = pando_local_cluster::LocalCluster::start(options.memory()).await.unwrap();
+    let copy = Client::connect(&target.mon_addresses()).await.unwrap();
+    let run = format!("mirror run /d pando://{}/d", target.mon_addresses()[0]);
+    let discard = format!("{run} --discard-changes");
+    doomed.place_log("/d/lost", true).await;
+    doomed.site.text(&run);
+    doomed.kill();
+    doomed.give_up();
+    doomed.client.remove_file("/d/lost").await.unwrap();
+    let is_refused = |line: &str| failure(&doomed.site.pando(line)).1.contains("source has lost data");
+    assert!(is_refused(&run) && is_refused(&discard));
+    wait_until("the check is clean", || {
+        doomed.site.pando("fsck --repair --yes");
+        !doomed.client.map().has_unchecked_loss()
+    });
+    assert!(is_refused(&run) && copy.read("/d/lost").await.unwrap() == LOG[..]);
+    doomed.site.text(&discard);
+    doomed.site.text(&run);
+    assert!(!copy.try_exists("/d/lost").await.unwrap());
+}

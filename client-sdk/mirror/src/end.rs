@@ -1,0 +1,140 @@
+//! [`End`]: the source or the target of a mirror, and its snapshots.
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use pando_client::{Client, Dir};
+use pando_cluster_map::Feature;
+use pando_cluster_map::mirrors::{EndId, Mark, MarkKind, MirrorStatus};
+use pando_proto::mds::change_snapshot_request::Change;
+use pando_proto::mds::{CreateSnapshot, SnapshotInfo};
+use pando_proto::snapshots::{DIRECTORY, name_of};
+use pando_proto::{Errno, Error, Ino, shown};
+
+use crate::entry::Entry;
+use crate::error::{Refusal, Result};
+use crate::request::{request, wrong_answer};
+
+/// See the [module](self).
+#[derive(Clone, Debug)]
+pub struct End {
+    pub(crate) dir: Dir,
+    path: PathBuf,
+}
+
+/// The named snapshots of a directory, oldest first.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Snapshots(pub Vec<SnapshotInfo>);
+
+impl Snapshots {
+    pub fn marks(&self) -> impl Iterator<Item = Mark> {
+        self.0.iter().filter_map(|snapshot| Mark::parse(&snapshot.name))
+    }
+
+    pub fn find(&self, mark: Mark) -> Option<&SnapshotInfo> {
+        let name = mark.to_string();
+        self.0.iter().find(|snapshot| snapshot.name == name)
+    }
+
+    pub fn has(&self, mark: Mark, kind: MarkKind) -> bool {
+        self.find(mark.with_kind(kind)).is_some()
+    }
+
+    /// Returns the mirror that has written to the directory last, unless it runs in the other direction now.
+    pub fn last_received(&self, own: EndId) -> Option<MirrorStatus> {
+        let all = MirrorStatus::all(own, self.0.iter().map(|snapshot| (snapshot.name.as_str(), snapshot.is_locked)));
+        let last = self.marks().filter(|mark| mark.id.target == own).last()?;
+        all.into_iter().find(|status| status.newest.id == last.id)
+    }
+}
+
+impl End {
+    /// Finds a directory. Errors show `cluster` before its paths.
+    ///
+    /// # Errors
+    /// The directory is missing, or no mirror can use it.
+    pub async fn open(client: &Client, cluster: &str, path: &Path) -> Result<Self> {
+        let label = [cluster.as_bytes(), path.as_os_str().as_bytes()].concat();
+        if client.caller().is_some_and(|caller| caller.uid != 0) {
+            return Err(Refusal::NotRoot(shown(&label)).into());
+        }
+        if !client.map().supports(Feature::Snapshots) {
+            return Err(Refusal::TooOld(shown(&label)).into());
+        }
+        let dir = client.open_dir(path).await.map_err(|error| Error::from(error).at(&label[..]))?.shown_as(&label);
+        if Ino(dir.ino()).is_in_snapshot() {
+            return Err(Refusal::InSnapshot(shown(&label)).into());
+        }
+        Ok(Self { dir, path: path.to_owned() })
+    }
+
+    /// Finds the directory again, so that requests go straight to its subtree. Fails if its path leads elsewhere now.
+    pub(crate) async fn refresh(&mut self) -> Result<()> {
+        let label = self.dir.shown_path();
+        let found = self.dir.client().open_dir(&self.path).await.map_err(|error| Error::from(error).at(label))?;
+        if found.ino() != self.dir.ino() {
+            return Err(Error::explained(Errno::ESTALE, "is another directory now".to_owned()).at(label).into());
+        }
+        self.dir = found.shown_as(label);
+        Ok(())
+    }
+
+    pub(crate) fn id(&self) -> EndId {
+        self.dir.client().map().end_id(Ino(self.dir.ino()))
+    }
+
+    pub(crate) async fn snapshots(&self) -> Result<Snapshots> {
+        Ok(Snapshots(request!(&self.dir, ListSnapshots, ListSnapshotsRequest {})?.snapshots))
+    }
+
+    /// Makes a snapshot that lasts, and returns its number.
+    pub(crate) async fn keep(&self, name: impl ToString) -> Result<u32> {
+        self.create(CreateSnapshot { name: name.to_string(), ..CreateSnapshot::default() }).await
+    }
+
+    /// Makes a snapshot that ends with the session, and returns its number.
+    pub(crate) async fn hold(&self, name: &str) -> Result<u32> {
+        self.create(CreateSnapshot { name: name.to_owned(), is_temporary: true, ..CreateSnapshot::default() }).await
+    }
+
+    async fn create(&self, create: CreateSnapshot) -> Result<u32> {
+        let answer =
+            request!(&self.dir, ChangeSnapshot, ChangeSnapshotRequest { change: Some(Change::Create(create)) })?;
+        Ok(answer.created.ok_or_else(wrong_answer)?.number)
+    }
+
+    pub(crate) async fn remove(&self, number: u32) -> Result<()> {
+        let change = Some(Change::Remove(name_of(number)));
+        request!(&self.dir, ChangeSnapshot, ChangeSnapshotRequest { change }).map(drop)
+    }
+
+    /// Removes the snapshots of some marks, unless they are locked.
+    pub(crate) async fn remove_marks(&self, all: &Snapshots, is_due: impl Fn(Mark) -> bool) -> Result<()> {
+        let mut due = Vec::from_iter(all.marks().filter(|mark| is_due(*mark)));
+        // An unfinished state goes before the mark that says so, and keeps that mark while it is locked.
+        due.sort_by_key(|mark| mark.kind != MarkKind::State);
+        for mark in due {
+            let state = mark.with_kind(MarkKind::State);
+            let is_needed =
+                mark.kind == MarkKind::Unfinished && is_due(state) && all.find(state).is_some_and(|it| it.is_locked);
+            if let Some(snapshot) = all.find(mark).filter(|snapshot| !snapshot.is_locked && !is_needed) {
+                self.remove(snapshot.number).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the top directory of a snapshot.
+    pub(crate) async fn top(&self, number: u32) -> Result<Rc<Entry>> {
+        Entry::of(&self.dir.below(format!("{DIRECTORY}/{}", name_of(number)).as_bytes()).found_again().await?).await
+    }
+
+    /// Returns the top directory of a state, if there is one.
+    pub(crate) async fn top_of(&self, all: &Snapshots, state: Option<Mark>) -> Result<Option<Rc<Entry>>> {
+        match state.and_then(|state| all.find(state)) {
+            Some(snapshot) => self.top(snapshot.number).await.map(Some),
+            None => Ok(None),
+        }
+    }
+}

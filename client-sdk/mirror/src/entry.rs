@@ -1,0 +1,191 @@
+//! [`Entry`]: an inode under one of its names in a snapshot.
+
+use std::cell::OnceCell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use pando_client::{Dir, File};
+use pando_cluster_map::Feature;
+use pando_mds_core::snapshots::{likely_ino, shown_number};
+use pando_proto::Ino;
+use pando_proto::mds::{Attr, DataHome, DirEntry, EntryDetails, FileKind, Xattr};
+
+use crate::error::Result;
+use crate::request::{request, stat};
+
+/// See the [module](self).
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    /// The directory. If the name is empty, the entry stands for the directory itself.
+    pub dir: Dir,
+    pub attr: Attr,
+    /// The entry as the rank has listed it.
+    pub listed: DirEntry,
+    /// The extended attributes, sorted by name. A rank of release 0.4 does not list them.
+    details: OnceCell<EntryDetails>,
+}
+
+/// Returns the mode as stat(2) shows it, the user and the group.
+pub(crate) fn permissions(attr: &Attr) -> [u32; 3] {
+    [attr.mode_with_acl.unwrap_or(attr.mode), attr.uid, attr.gid]
+}
+
+fn snapshot_of(dir: &Dir) -> u32 {
+    dir.caller_and_target().1.in_snapshot().map_or(0, |(number, _)| number)
+}
+
+impl Entry {
+    pub fn new(dir: &Dir, mut attr: Attr, mut listed: DirEntry) -> Rc<Self> {
+        if attr.lasting_ino == 0 {
+            attr.lasting_ino = likely_ino(snapshot_of(dir), Ino(attr.ino)).0;
+        }
+        // R136: a file without a lasting id has one that only holds in this snapshot.
+        listed.content.take_if(|id| id.ino == attr.ino);
+        let mut details = listed.details.take();
+        // A directory waits long for its visit, and must not keep its whole page in memory.
+        if attr.kind() == FileKind::Directory {
+            let xattrs = details.iter_mut().flat_map(|it| &mut it.xattrs).flat_map(|it| [&mut it.name, &mut it.value]);
+            for bytes in xattrs.chain([&mut listed.name]) {
+                *bytes = Bytes::copy_from_slice(bytes);
+            }
+        }
+        let entry = Self { dir: dir.clone(), attr, listed, details: OnceCell::new() };
+        if let Some(details) = details {
+            entry.set_details(*details);
+        }
+        Rc::new(entry)
+    }
+
+    /// Reads the entry that stands for a place.
+    pub async fn of(place: &Dir) -> Result<Rc<Self>> {
+        Ok(Self::new(place, stat(place).await?, DirEntry::default()))
+    }
+
+    /// Returns the equal entry of another snapshot.
+    pub fn copy_in(&self, dir: &Dir) -> Rc<Self> {
+        Rc::new(Self { dir: dir.clone(), ..self.clone() })
+    }
+
+    pub fn name(&self) -> &Bytes {
+        &self.listed.name
+    }
+
+    pub fn place(&self) -> Dir {
+        self.dir.below(self.name())
+    }
+
+    /// Returns the path from the top of the snapshot.
+    pub fn path(&self) -> Vec<u8> {
+        self.place().caller_and_target().1.in_snapshot().map(|(_, path)| path.to_vec()).unwrap_or_default()
+    }
+
+    pub fn is_dir(&self) -> bool {
+        self.attr.kind() == FileKind::Directory
+    }
+
+    pub fn is_file(&self) -> bool {
+        self.attr.kind() == FileKind::File
+    }
+
+    pub fn is_linked(&self) -> bool {
+        !self.is_dir() && self.attr.nlink > 1
+    }
+
+    /// Returns true for a file with lost parts (R115).
+    pub fn is_lost(&self) -> bool {
+        self.listed.placement.is_some_and(|placement| placement.home() == DataHome::Lost)
+    }
+
+    /// Returns true if a handle could write the objects, and so change them without the attributes (R110).
+    pub fn has_writer(&self) -> bool {
+        let Some(objects) = self.listed.placement.and_then(|placement| placement.shared) else { return false };
+        // The clone of such a file has no id either, and shares the objects of another inode.
+        self.listed.content.is_none()
+            && !self.is_lost()
+            && shown_number(snapshot_of(&self.dir), Ino(objects.ino)).0 == self.attr.ino
+            && self.dir.client().map().supports(Feature::ContentIds)
+    }
+
+    /// Returns the size of the content.
+    pub fn bytes(&self) -> u64 {
+        if self.is_file() { self.attr.size } else { 0 }
+    }
+
+    pub async fn open(&self) -> Result<File> {
+        Ok(Box::pin(self.dir.open_listed(self.listed.clone())).await?)
+    }
+
+    /// Makes [`details`](Self::details) available.
+    pub async fn load_details(&self) -> Result<()> {
+        if self.details.get().is_some() {
+            return Ok(());
+        }
+        let place = &self.place();
+        let mut details = EntryDetails::default();
+        for name in request!(place, ListXattr, ListXattrRequest {})?.names {
+            let value = request!(place, GetXattr, GetXattrRequest { name: name.clone() })?.value;
+            details.xattrs.push(Xattr { name, value });
+        }
+        if self.attr.kind() == FileKind::Symlink {
+            details.link_target = request!(place, Readlink, ReadlinkRequest {})?.link_target;
+        }
+        self.set_details(details);
+        Ok(())
+    }
+
+    fn set_details(&self, mut details: EntryDetails) {
+        details.xattrs.sort_by(|one, other| one.name.cmp(&other.name));
+        self.details.get_or_init(|| details);
+    }
+
+    pub fn details(&self) -> &EntryDetails {
+        self.details.get().expect("the details of a changed entry are loaded first")
+    }
+
+    /// Returns true if owner, mode, ACLs and extended attributes are equal.
+    pub fn has_permissions_of(&self, other: &Self) -> bool {
+        permissions(&self.attr) == permissions(&other.attr) && self.details().xattrs == other.details().xattrs
+    }
+
+    /// Returns true if all attributes that a mirror compares are equal.
+    pub fn has_attributes_of(&self, other: &Self) -> bool {
+        self.attr.mtime == other.attr.mtime && self.has_permissions_of(other)
+    }
+
+    /// Returns true if at most the attributes and the bytes of a file differ.
+    pub fn has_shape_of(&self, other: &Self) -> bool {
+        let shape = |it: &Self| (it.attr.kind, it.attr.device, it.bytes(), it.is_lost());
+        shape(self) == shape(other) && self.details().link_target == other.details().link_target
+    }
+
+    /// Returns true for one inode in two snapshots of a cluster.
+    pub fn is_inode_of(&self, other: &Self) -> bool {
+        self.attr.lasting_ino == other.attr.lasting_ino
+    }
+
+    /// Returns true for one inode that nothing has changed between two snapshots.
+    pub fn is_untouched_since(&self, other: &Self) -> bool {
+        self.has_times_of(other) && self.has_known_bytes_of(other)
+    }
+
+    fn has_times_of(&self, other: &Self) -> bool {
+        let facts = |it: &Attr| (it.kind, it.ctime, it.mtime, it.nlink, permissions(it));
+        self.is_inode_of(other) && facts(&self.attr) == facts(&other.attr)
+    }
+
+    /// Returns true if the bytes of two entries in one cluster are certainly equal. Size and time never prove that.
+    pub fn has_known_bytes_of(&self, other: &Self) -> bool {
+        if self.bytes() != other.bytes() || self.is_lost() || other.is_lost() {
+            return false;
+        }
+        if self.bytes() == 0 || self.listed.content.is_some() && self.listed.content == other.listed.content {
+            return true;
+        }
+        match [self, other].map(|it| it.listed.placement.and_then(|placement| placement.shared)) {
+            // Each change of an inline file sets its ctime.
+            [None, None] => self.listed.content.is_none() && self.has_times_of(other),
+            // R102: a writer may have changed objects without a report, but only in a new vintage.
+            [own, of_other] => own == of_other,
+        }
+    }
+}

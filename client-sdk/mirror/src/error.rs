@@ -1,0 +1,129 @@
+//! The errors of a mirror.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use pando_proto::{Errno, shown};
+
+pub(crate) type Result<T, E = MirrorError> = std::result::Result<T, E>;
+
+/// The paths that an error lists.
+const MAX_LISTED: usize = 20;
+
+/// The reason why a round has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum MirrorError {
+    /// A call has failed. A later round may succeed.
+    #[error(transparent)]
+    Call(#[from] pando_client::Error),
+    /// The next round finds out whether the target has changes to keep.
+    #[error("somebody has changed the target during the round: {0}")]
+    Interference(String),
+    /// No round succeeds until a person acts.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
+impl MirrorError {
+    pub(crate) fn lacks_space(&self) -> bool {
+        matches!(self.errno(), Some(Errno::ENOSPC | Errno::EDQUOT | Errno::EMLINK))
+    }
+
+    /// Returns the error of a failed call.
+    pub fn errno(&self) -> Option<Errno> {
+        if let Self::Call(error) = self { Some(error.errno()) } else { None }
+    }
+}
+
+impl From<pando_proto::Error> for MirrorError {
+    fn from(error: pando_proto::Error) -> Self {
+        Self::Call(error.into())
+    }
+}
+
+/// A state in which the mirror must not go on. Each text names the cure.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs)]
+pub enum Refusal {
+    #[error(
+        "the target is not empty, and has no state in common with the source: name an empty directory, or add \
+         --discard-changes, which keeps the present files in a snapshot"
+    )]
+    NotEmpty,
+    #[error(
+        "the target has changes that are not from this mirror: copy what you need, and run one round with \
+         --discard-changes, which keeps them in a snapshot{0}"
+    )]
+    Changed(ChangedPaths),
+    #[error(
+        "the target was promoted, so this mirror has ended: mirror in the other direction; to undo the promotion, run \
+         one round with --discard-changes and without --every"
+    )]
+    Promoted,
+    #[error(
+        "the source is the target of a mirror, so its tree may have half of a round: check the order of the arguments, \
+         mirror from its own source, or run `pando mirror promote` for it first"
+    )]
+    SourceIsTarget,
+    #[error(
+        "the cluster of the {0} has lost data (`pando osd lost`): run `pando fsck --repair` there, and check the files; \
+         to go on from the source as it is then, run one round with --discard-changes and without --every"
+    )]
+    Loss(&'static str),
+    #[error(
+        "another mirror is running for the target: stop that one; if it hangs, end its session there with \
+         `pando session ls` and `pando session evict`"
+    )]
+    Locked,
+    #[error("{0} has an ACL, and the target's cluster has them off: run `pando setting set acl on` there")]
+    NoAcls(String),
+    #[error("the source has a real entry `.snapshots`, which no target can take: rename it")]
+    SnapshotsEntry,
+    #[error(
+        "{0}: only root can read all files and keep their owners: leave --uid out, and use a credential without \
+         --root-squash and --as-user"
+    )]
+    NotRoot(String),
+    #[error("{0} lies in a snapshot: name a living directory")]
+    InSnapshot(String),
+    #[error("{0}: a daemon of this cluster is too old for snapshots: upgrade all daemons first")]
+    TooOld(String),
+    #[error("the directory is not the target of a mirror: `pando mirror status` lists those that are")]
+    NoTarget,
+    #[error(
+        "the first round has not ended, so the target has no complete state: --keep-changes promotes the files as \
+         they are, and a snapshot `before-mirror-N` may have the earlier tree"
+    )]
+    NoState,
+}
+
+/// The first paths at which a tree differs, each with its sign as in `pando diff`.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct ChangedPaths {
+    /// The first paths in their order.
+    pub first: BTreeSet<(String, char)>,
+    /// The number of all paths.
+    pub count: usize,
+}
+
+impl ChangedPaths {
+    pub(crate) fn add(&mut self, sign: char, path: &[u8]) {
+        self.count += 1;
+        self.first.insert((if path.is_empty() { ".".to_owned() } else { shown(path) }, sign));
+        if self.first.len() > MAX_LISTED {
+            self.first.pop_last();
+        }
+    }
+}
+
+impl fmt::Display for ChangedPaths {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (path, sign) in &self.first {
+            write!(f, "\n{sign} {path}")?;
+        }
+        match self.count.saturating_sub(MAX_LISTED) {
+            0 => Ok(()),
+            more => write!(f, "\nand {more} more: `pando diff DIR STATE` at the target lists all"),
+        }
+    }
+}

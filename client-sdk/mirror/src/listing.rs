@@ -1,0 +1,129 @@
+//! [`Listings`]: the entries of some directories in snapshots, name by name.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use pando_client::Dir;
+use pando_cluster_map::Feature;
+use pando_proto::is_file_name;
+use pando_proto::snapshots::MAX_PAGE_ENTRIES;
+
+use crate::entry::Entry;
+use crate::error::Result;
+use crate::request::{request, stat, wrong_answer};
+
+/// The read of one directory.
+struct Listing {
+    /// The directory, until its last page has come.
+    dir: Option<Dir>,
+    after: Bytes,
+    ready: VecDeque<Rc<Entry>>,
+}
+
+/// See the [module](self).
+pub(crate) struct Listings<const N: usize> {
+    listings: [Listing; N],
+    /// The wanted names in their order, or `None` for all.
+    names: Option<Vec<Bytes>>,
+    /// The entries of small files bring their bodies.
+    pub wants_bodies: bool,
+}
+
+impl Listing {
+    /// Reads pages until one has an entry, or until the end.
+    async fn fill(&mut self, names: Option<&[Bytes]>, want_bodies: bool) -> Result<()> {
+        while self.ready.is_empty()
+            && let Some(dir) = self.dir.take()
+        {
+            let rest = names.map(|names| &names[names.partition_point(|name| *name <= self.after)..]);
+            let asked = match rest {
+                Some([]) => break,
+                Some(rest) => &rest[..rest.len().min(MAX_PAGE_ENTRIES)],
+                None => &[],
+            };
+            let want_content_ids = dir.client().map().supports(Feature::ContentIds);
+            let after = self.after.clone();
+            let only_names = asked.to_vec();
+            let page = request!(
+                &dir,
+                Readdir,
+                ReaddirRequest {
+                    after,
+                    only_names,
+                    want_attrs: true,
+                    want_details: true,
+                    want_bodies,
+                    want_content_ids
+                }
+            )?;
+            if page.entries.is_empty() && !page.end {
+                return Err(wrong_answer());
+            }
+            for entry in page.entries {
+                // A name such as `..` would lead out of the target.
+                if !is_file_name(&entry.name) || entry.name <= self.after {
+                    return Err(wrong_answer());
+                }
+                // An entry that cannot be read is an error, and never a removal. Its own request names the cause.
+                let Some(attr) = entry.attr else {
+                    stat(&dir.below(&entry.name)).await?;
+                    dir.open_listed(entry).await?;
+                    return Err(wrong_answer());
+                };
+                self.after = entry.name.clone();
+                self.ready.push_back(Entry::new(&dir, attr, entry));
+            }
+            match asked.last() {
+                None if page.end => break,
+                Some(last) if page.end => self.after = last.clone(),
+                _ => {}
+            }
+            self.dir = Some(dir);
+        }
+        Ok(())
+    }
+}
+
+impl<const N: usize> Listings<N> {
+    pub fn new(dirs: [Option<Dir>; N], names: Option<Vec<Bytes>>) -> Self {
+        let listings = dirs.map(|dir| Listing { dir, after: Bytes::new(), ready: VecDeque::new() });
+        Self { listings, names, wants_bodies: false }
+    }
+
+    /// Leaves out the names up to this one.
+    pub fn after(mut self, name: &Bytes) -> Self {
+        for listing in &mut self.listings {
+            listing.after = name.clone();
+        }
+        self
+    }
+
+    /// Returns the next name that any directory has, with the entry of each one.
+    pub async fn next(&mut self) -> Result<Option<(Bytes, [Option<Rc<Entry>>; N])>> {
+        let empty = self.listings.iter_mut().filter(|it| it.ready.is_empty() && it.dir.is_some());
+        try_join_all(empty.map(|it| it.fill(self.names.as_deref(), self.wants_bodies))).await?;
+        let heads = self.listings.iter().filter_map(|it| it.ready.front());
+        let Some(name) = heads.map(|entry| entry.name()).min().cloned() else { return Ok(None) };
+        let entries = self.listings.each_mut().map(|it| {
+            if it.ready.front().is_some_and(|entry| *entry.name() == name) { it.ready.pop_front() } else { None }
+        });
+        Ok(Some((name, entries)))
+    }
+}
+
+/// The directories on which a pass works at the same time.
+const PARALLEL_DIRS: usize = 128;
+
+/// Visits items in parallel, and all that the visits return.
+pub(crate) async fn walk<T, F: Future<Output = Result<Vec<T>>>>(
+    first: Vec<T>,
+    visit: impl FnMut(T) -> F,
+) -> Result<()> {
+    let mut walk = pando_rpc::ParallelWalk::new(PARALLEL_DIRS, first, visit);
+    while let Some(below) = walk.next().await {
+        walk.add(below?);
+    }
+    Ok(())
+}

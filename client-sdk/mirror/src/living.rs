@@ -1,0 +1,193 @@
+//! The single changes in the living tree of the target (R147).
+//!
+//! Each request names a directory by its number, and at most one name in it. So none follows a symlink.
+
+use bytes::Bytes;
+use futures_util::future::try_join;
+use pando_client::Dir;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::{Attr, FileKind, LinkRequest, OpenFlag, RenameMode, RenameRequest, Target, Xattr, XattrMode};
+use pando_proto::{Reason, acl, shown};
+
+use crate::entry::{Entry, permissions};
+use crate::error::{MirrorError, Result};
+use crate::own_names::UNFINISHED_MODE;
+use crate::request::{request, wrong_answer};
+use crate::transfer::{Transfer, count};
+
+/// A change of the owner removes this attribute.
+const CAPABILITY_XATTR: &[u8] = b"security.capability";
+
+/// Follows a path name by name. Returns its last name, with the directory of that.
+pub(crate) async fn find(top: &Dir, path: &[u8]) -> Result<(Dir, Bytes)> {
+    let mut names = path.split(|byte| *byte == b'/');
+    let last = Bytes::copy_from_slice(names.next_back().unwrap_or_default());
+    let mut dir = top.clone();
+    for name in names {
+        dir = dir.below(name).found_again().await?;
+    }
+    Ok((dir, last))
+}
+
+pub(crate) async fn rename(from: &Dir, to: &Dir, mode: RenameMode) -> Result<()> {
+    let (caller, target) = from.caller_and_target();
+    let request = RenameRequest { caller, from: Some(target), to: Some(to.caller_and_target().1), mode: mode.into() };
+    Ok(Box::pin(from.request(Op::Rename(request))).await.map(drop)?)
+}
+
+pub(crate) async fn link(ino: u64, place: &Dir) -> Result<()> {
+    let (caller, link) = place.caller_and_target();
+    let existing = Some(Target { base: ino, path: Bytes::new() });
+    let request = LinkRequest { caller, existing, link: Some(link), follow: false };
+    Ok(Box::pin(place.request(Op::Link(request))).await.map(drop)?)
+}
+
+fn interference(known: &Entry) -> MirrorError {
+    let cause = if known.has_writer() { " is open for writing" } else { "" };
+    MirrorError::Interference(format!("./{}{cause}", shown(&known.path())))
+}
+
+/// Returns the attributes of a file. Fails unless it is as the snapshot has it, apart from so many renames.
+async fn check_unchanged(place: &Dir, known: &Entry, renames: u64) -> Result<Attr> {
+    let found = Entry::of(place).await?;
+    let facts = |it: &Attr| (it.kind, it.birth_time, it.size, it.mtime, permissions(it));
+    let is_unchanged = match known.listed.content {
+        _ if known.has_writer() || facts(&found.attr) != facts(&known.attr) => false,
+        // The round itself changes the version of a file with several names.
+        Some(id) if id.ino == found.attr.ino && known.attr.nlink == 1 => found.attr.version <= id.version + renames,
+        _ => {
+            try_join(found.load_details(), known.load_details()).await?;
+            found.has_permissions_of(known)
+        }
+    };
+    if is_unchanged { Ok(found.attr) } else { Err(interference(known)) }
+}
+
+/// Gives a file that keeps its content the wanted attributes.
+pub(crate) async fn change_attributes(dir: &Dir, present: &Entry, wanted: &Entry) -> Result<()> {
+    let before = check_unchanged(&dir.below(present.name()), present, 0).await?;
+    let after = set_attributes(&dir.child(present.name(), before.ino), Some(present), wanted).await?;
+    // The new time would hide a write in between. The next attempt compares the bytes.
+    if after.version > before.version + 1 { Err(interference(present)) } else { Ok(()) }
+}
+
+/// Takes the name from a file, and removes the file unless somebody has changed it. With `Exchange`, the file at `aside`
+/// gets the name in the same step.
+pub(crate) async fn remove_file(place: &Dir, aside: &Dir, known: &Entry, mode: RenameMode) -> Result<()> {
+    // A check under the old name would miss a write between the check and the removal.
+    rename(place, aside, mode).await?;
+    if let Err(error) = check_unchanged(aside, known, 1).await {
+        rename(aside, place, mode).await?;
+        return Err(error);
+    }
+    request!(aside, Unlink, UnlinkRequest {}).map(drop)
+}
+
+pub(crate) async fn remove_dir(place: &Dir) -> Result<()> {
+    request!(place, Rmdir, RmdirRequest {}).map(drop)
+}
+
+/// Returns a new inode by its number, without the ACLs that it has inherited.
+async fn without_acls(dir: &Dir, name: &[u8], created: Option<Attr>) -> Result<Dir> {
+    let created = created.ok_or_else(wrong_answer)?;
+    let inode = dir.child(name, created.ino);
+    if created.mode_with_acl.is_some() {
+        for name in acl::XATTRS {
+            request!(&inode, RemoveXattr, RemoveXattrRequest { name: name.into() })?;
+        }
+    }
+    Ok(inode)
+}
+
+/// Creates a directory that only root may enter.
+pub(crate) async fn create_dir(dir: &Dir, name: &[u8]) -> Result<Dir> {
+    let created = request!(&dir.below(name), Mkdir, MkdirRequest { mode: UNFINISHED_MODE })?;
+    without_acls(dir, name, created.attr).await
+}
+
+/// Creates the copy of an entry that is no directory. No name ever shows a part of its content. Returns its number.
+pub(crate) async fn create_file(transfer: &Transfer, dir: &Dir, name: &[u8], wanted: &Entry) -> Result<u64> {
+    let place = &dir.below(name);
+    let Attr { kind, device, size, .. } = wanted.attr;
+    let mode = UNFINISHED_MODE;
+    let created = match wanted.attr.kind() {
+        FileKind::File if size > dir.client().map().inline_limit() => {
+            return Box::pin(create_large(transfer, dir, name, wanted)).await;
+        }
+        FileKind::File => match create_small(transfer, place, wanted).await {
+            Err(MirrorError::Call(error)) if error.reason() == Reason::TooLargeForInline => {
+                return Box::pin(create_large(transfer, dir, name, wanted)).await;
+            }
+            created => created?,
+        },
+        FileKind::Symlink => {
+            request!(place, Symlink, SymlinkRequest { link_target: wanted.details().link_target.clone() })?.attr
+        }
+        _ => request!(place, Mknod, MknodRequest { kind, mode, device })?.attr,
+    };
+    let inode = without_acls(dir, name, created).await?;
+    set_attributes(&inode, None, wanted).await?;
+    Ok(inode.ino())
+}
+
+async fn create_small(transfer: &Transfer, place: &Dir, wanted: &Entry) -> Result<Option<Attr>> {
+    let size = wanted.attr.size;
+    let _reserved = transfer.reserve(size).await;
+    transfer.pace(size).await;
+    let data = match &wanted.listed.body {
+        Some(body) => body.clone(),
+        None if size == 0 => Bytes::new(),
+        None => Box::pin(wanted.open().await?.read_at(0, size as usize)).await?,
+    };
+    let flags = OpenFlag::Create as u32 | OpenFlag::Exclusive as u32;
+    let created = request!(place, WriteFile, WriteFileRequest { flags, mode: UNFINISHED_MODE, data })?;
+    count(&transfer.counters.sent_bytes, size);
+    Ok(created.attr)
+}
+
+/// Copies a file that gets its name only when it is complete (R98).
+async fn create_large(transfer: &Transfer, dir: &Dir, name: &[u8], wanted: &Entry) -> Result<u64> {
+    let _turn = transfer.turn_for_large(wanted.attr.size).await;
+    let place = &dir.below(name);
+    let shown_dir = dir.clone().shown_as(dir.below(wanted.name()).shown_path());
+    let stored_bytes = wanted.attr.size.saturating_sub(wanted.attr.hole_bytes);
+    let mut file = shown_dir.create_unnamed(UNFINISHED_MODE, stored_bytes).await?;
+    let inode = without_acls(dir, name, Some(*file.last_metadata()?.as_proto())).await?;
+    if transfer.copy(&wanted.open().await?, &file).await? < wanted.attr.size {
+        file.set_len(wanted.attr.size).await?;
+    }
+    set_attributes(&inode, None, wanted).await?;
+    link(inode.ino(), place).await?;
+    file.close().await?;
+    Ok(inode.ino())
+}
+
+pub(crate) async fn set_times(inode: &Dir, wanted: &Attr) -> Result<()> {
+    request!(inode, SetAttr, SetAttrRequest { atime: Some(wanted.atime), mtime: Some(wanted.mtime) }).map(drop)
+}
+
+/// Gives an inode the wanted attributes, as far as they differ from the `present` ones. A new inode has none.
+/// Returns the inode after the first change.
+pub(crate) async fn set_attributes(inode: &Dir, present: Option<&Entry>, wanted: &Entry) -> Result<Attr> {
+    let old = present.map_or(&[][..], |present| &present.details().xattrs);
+    let new = &wanted.details().xattrs[..];
+    let access = |xattrs: &[Xattr]| xattrs.iter().find(|xattr| xattr.name == acl::ACCESS_XATTR).cloned();
+    let sets_owner =
+        present.is_none_or(|it| permissions(&it.attr) != permissions(&wanted.attr)) || access(old) != access(new);
+
+    // 1. The narrowed mode allows nobody more than the ACL that follows (R101).
+    let Attr { uid, gid, mode, atime, mtime, .. } = wanted.attr;
+    let [uid, gid, mode] = if sets_owner { [uid, gid, mode].map(Some) } else { [None; 3] };
+    let changed = request!(inode, SetAttr, SetAttrRequest { uid, gid, mode, atime: Some(atime), mtime: Some(mtime) })?;
+
+    // 2. The old values go first, because all values of an inode share a limit.
+    let is_removed = |xattr: &Xattr| sets_owner && xattr.name == CAPABILITY_XATTR && !wanted.is_dir();
+    for xattr in old.iter().filter(|xattr| !new.contains(xattr) && !is_removed(xattr)) {
+        request!(inode, RemoveXattr, RemoveXattrRequest { name: xattr.name.clone() })?;
+    }
+    let is_altered = |xattr: &Xattr| is_removed(xattr) || sets_owner && xattr.name == acl::ACCESS_XATTR;
+    for Xattr { name, value } in new.iter().filter(|xattr| !old.contains(xattr) || is_altered(xattr)).cloned() {
+        request!(inode, SetXattr, SetXattrRequest { name, value, mode: XattrMode::Set.into() })?;
+    }
+    changed.attr.ok_or_else(wrong_answer)
+}

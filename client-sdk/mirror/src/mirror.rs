@@ -1,0 +1,317 @@
+//! [`Mirror`]: the steps of a round (R146).
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::future::{try_join, try_join3};
+use pando_cluster_map::Feature;
+use pando_cluster_map::mirrors::{Mark, MarkKind, MirrorId};
+
+use crate::comparison::Comparison;
+use crate::end::{End, Snapshots};
+use crate::entry::Entry;
+use crate::error::{MirrorError, Refusal, Result};
+use crate::history::History;
+use crate::listing::Listings;
+use crate::lock::Lock;
+use crate::own_names::OwnNames;
+use crate::plan::{Discard, Plan, Situation, check_losses, is_promotion};
+use crate::request::{stat, wrong_answer};
+use crate::retention;
+use crate::survey::{Expected, Survey};
+use crate::transfer::{Counters, Transfer};
+use crate::update::update;
+
+/// The time between two looks for a promotion.
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The settings of a mirror.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The things that the first round may overrule.
+    pub discard: Discard,
+    /// Each round compares the bytes of all files.
+    pub verifies: bool,
+    /// The age at which the target gives up a state.
+    pub keep: Option<Duration>,
+    /// The limit for the contents that are sent or compared.
+    pub bytes_per_second: Option<u64>,
+    /// The mirror adds its work to these counters.
+    pub counters: Arc<Counters>,
+}
+
+/// A complete round.
+#[derive(Clone, Debug)]
+pub struct Round {
+    /// The state that both ends now have as a snapshot.
+    pub state: Mark,
+    /// The round has finished an interrupted one, so its state may be old.
+    pub is_repeated: bool,
+    /// The snapshot that keeps the earlier tree of the target.
+    pub kept: Option<String>,
+}
+
+/// A mirror that has the lock of its target.
+///
+/// After an error, requests may still be under way. So close the session of the target, and start again with a new one.
+#[derive(Debug)]
+pub struct Mirror {
+    source: End,
+    target: End,
+    lock: Lock,
+    options: Options,
+    transfer: Transfer,
+}
+
+pub(crate) fn now_millis() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64)
+}
+
+fn lost_snapshot(purpose: &str) -> MirrorError {
+    MirrorError::Interference(format!("the snapshot with the {purpose} of the mirror was removed"))
+}
+
+async fn look_at(source: &End, target: &End) -> Result<Situation> {
+    let (at_source, at_target, top) = try_join3(source.snapshots(), target.snapshots(), stat(&target.dir)).await?;
+    let maps = [source, target].map(|end| end.dir.client().map());
+    Ok(Situation {
+        id: MirrorId { source: source.id(), target: target.id() },
+        source: at_source,
+        target: at_target,
+        is_target_empty: top.entries == 0,
+        losses: maps.each_ref().map(|map| map.loss_number()),
+        // Release 0.4 notes no checks.
+        are_unchecked: maps.each_ref().map(|map| map.supports(Feature::Repairs) && map.has_unchecked_loss()),
+        now_millis: now_millis(),
+    })
+}
+
+/// Returns the ctime of the newest work directory that earlier attempts have left in a top directory.
+async fn last_heartbeat(top: &Entry, own_names: &OwnNames) -> Result<i64> {
+    let prefix = own_names.prefix();
+    let mut listing = Listings::new([Some(top.place())], None).after(&prefix);
+    let mut last = 0;
+    while let Some((_, [Some(entry)])) = listing.next().await?.filter(|(name, _)| name.starts_with(&prefix)) {
+        if entry.is_dir() {
+            last = last.max(entry.attr.ctime);
+        }
+    }
+    Ok(last)
+}
+
+/// Removes old states that a directory has got from a mirror. `newest` is a state that has just become complete.
+async fn remove_expired(
+    end: &End,
+    all: &Snapshots,
+    id: MirrorId,
+    newest: Option<Mark>,
+    keep: Option<Duration>,
+) -> Result<()> {
+    let is_received = |it: &Mark| it.id == id && it.kind == MarkKind::State && !all.has(*it, MarkKind::Unfinished);
+    let times = Vec::from_iter(all.marks().filter(is_received).chain(newest).map(|mark| mark.millis));
+    let other_count = all.0.len().saturating_sub(times.len());
+    let expired = retention::expired(times, other_count, keep);
+    end.remove_marks(all, |it| is_received(&it) && expired.contains(&it.millis)).await
+}
+
+impl Mirror {
+    /// Checks the ends, and takes the lock.
+    ///
+    /// # Errors
+    /// A round would be refused, or another mirror is running.
+    pub async fn start(source: End, target: End, options: Options) -> Result<Self> {
+        let situation = look_at(&source, &target).await?;
+        situation.plan(options.discard)?;
+        let lock = Lock::take(&target).await;
+        // A full target makes no snapshot. A shorter time for its states has to free space all the same.
+        if lock.as_ref().is_err_and(MirrorError::lacks_space) {
+            remove_expired(&target, &situation.target, situation.id, None, options.keep).await?;
+        }
+        let transfer = Transfer::new(Arc::clone(&options.counters), options.bytes_per_second);
+        Ok(Self { source, target, lock: lock?, options, transfer })
+    }
+
+    /// Brings the next state to the target.
+    ///
+    /// # Errors
+    /// See [`MirrorError`]. The target keeps its complete states in each case.
+    pub async fn round(&mut self) -> Result<Round> {
+        try_join(self.source.refresh(), self.target.refresh()).await?;
+        self.lock.renew_if_due(&self.target).await?;
+        let situation = look_at(&self.source, &self.target).await?;
+        self.check_lock(&situation.target)?;
+        let plan = situation.plan(self.options.discard)?;
+        let round = tokio::select! {
+            biased;
+            round = Box::pin(self.carry_out(&situation, plan)) => round,
+            error = self.watch_since(&situation.target) => return Err(error),
+        };
+        match &round {
+            Ok(_) => self.options.discard = Discard::Nothing,
+            Err(error) if error.lacks_space() => {
+                remove_expired(&self.target, &situation.target, situation.id, None, self.options.keep).await?
+            }
+            Err(_) => {}
+        }
+        round
+    }
+
+    /// Waits until the mirror has to let go of the target. Call this between the rounds, because a promotion waits for it.
+    pub async fn watch(&self) -> MirrorError {
+        self.watch_since(&Snapshots::default()).await
+    }
+
+    async fn watch_since(&self, known: &Snapshots) -> MirrorError {
+        loop {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            let looking = async {
+                let all = self.target.snapshots().await?;
+                let is_new = |mark: Mark| known.find(mark).is_none() && mark.id.source == self.source.id();
+                if all.marks().any(|mark| mark.kind == MarkKind::Promoting && is_new(mark)) {
+                    return Err(Refusal::Promoted.into());
+                }
+                self.check_lock(&all)
+            };
+            if let Err(error) = looking.await {
+                return error;
+            }
+        }
+    }
+
+    fn check_lock(&self, all: &Snapshots) -> Result<()> {
+        if self.lock.is_in(all) { Ok(()) } else { Err(lost_snapshot("lock")) }
+    }
+
+    async fn carry_out(&self, situation: &Situation, plan: Plan) -> Result<Round> {
+        let Plan { state, is_repeated, .. } = plan;
+        let unfinished = state.with_kind(MarkKind::Unfinished);
+        let discards = self.options.discard != Discard::Nothing && !situation.is_target_empty;
+        let kept = discards.then(|| format!("before-mirror-{}", state.millis));
+        let round = Round { state, is_repeated, kept };
+
+        // 1. Both ends get a snapshot to compare. An earlier attempt may have come as far as step 4.
+        let wanted = self.snapshot_of_source(situation, plan).await?;
+        if let Some(made) = situation.target.find(state) {
+            let mut comparison = self.compare(situation, plan, wanted, made.number).await?;
+            return self.confirm(&mut comparison, state, made.number).await.map(|()| round);
+        }
+        let mut start = if is_repeated { self.target.hold("").await? } else { self.target.keep(unfinished).await? };
+        if let Some(name) = &round.kept {
+            start = self.target.keep(name).await?;
+        }
+
+        // 2. The survey changes nothing. So after its failure, the next round may take a newer state.
+        let own_names = &OwnNames::new(state, start);
+        let surveying = async {
+            let mut comparison = self.compare(situation, plan, wanted, start).await?;
+            let expected = match situation.target.find(unfinished) {
+                Some(first) => {
+                    Expected::Interrupted(first.created..=last_heartbeat(&comparison.target.now, own_names).await?)
+                }
+                None if discards => Expected::Anything,
+                None => Expected::Nothing,
+            };
+            let survey = Survey { transfer: &self.transfer, own_names, expected, verifies: self.options.verifies };
+            Ok((survey.run(&mut comparison).await?, comparison))
+        };
+        let (findings, mut comparison) = match surveying.await {
+            Err(error) if !is_repeated || self.is_untouched(situation, unfinished).await.unwrap_or(false) => {
+                // If this fails too, the next round repeats this one.
+                let _ = self.withdraw(state, discards.then_some(start)).await;
+                return Err(error);
+            }
+            outcome => outcome?,
+        };
+
+        // 3. The living tree changes.
+        let is_stale = |it: Mark| it.millis != state.millis && situation.target.has(it, MarkKind::Unfinished);
+        self.target
+            .remove_marks(&situation.target, |it| is_promotion(it, state.id) || it.id == state.id && is_stale(it))
+            .await?;
+        update(&comparison, &findings, &self.transfer, own_names, &self.target.dir).await?;
+        drop(findings);
+        if is_repeated {
+            self.target.remove(start).await?;
+        }
+
+        // 4. The target gets the state as a snapshot.
+        let made = self.target.keep(state).await?;
+        comparison.renew_target(self.target.top(made).await?).await?;
+        self.confirm(&mut comparison, state, made).await.map(|()| round)
+    }
+
+    /// Returns the top of the source's snapshot for a round. The source keeps no other state but the base.
+    async fn snapshot_of_source(&self, situation: &Situation, plan: Plan) -> Result<Rc<Entry>> {
+        let Plan { base, state, .. } = plan;
+        if plan.is_repeated {
+            return self.source.top_of(&situation.source, Some(state)).await?.ok_or_else(wrong_answer);
+        }
+        self.source.remove_marks(&situation.source, |mark| mark.id == state.id && Some(mark) != base).await?;
+        // The status of the source takes its oldest state for complete.
+        if base.is_none_or(|base| base.id != state.id) {
+            self.source.keep(state.with_kind(MarkKind::Unfinished)).await?;
+        }
+        self.source.top(self.source.keep(state).await?).await
+    }
+
+    async fn compare(
+        &self,
+        situation: &Situation,
+        plan: Plan,
+        wanted: Rc<Entry>,
+        at_target: u32,
+    ) -> Result<Comparison> {
+        let (source_base, target_base, present) = try_join3(
+            self.source.top_of(&situation.source, plan.base),
+            self.target.top_of(&situation.target, plan.base),
+            self.target.top(at_target),
+        )
+        .await?;
+        let mut source = History::new(source_base, wanted);
+        let mut target = History::new(target_base, present);
+        if !self.options.verifies {
+            try_join(source.read_changes(), target.read_changes()).await?;
+        }
+        Comparison::new(source, target).await
+    }
+
+    /// Returns true if no attempt has changed the target since a mark. Each one changes the top first.
+    async fn is_untouched(&self, situation: &Situation, mark: Mark) -> Result<bool> {
+        let (then, now) = try_join(self.target.top_of(&situation.target, Some(mark)), stat(&self.target.dir)).await?;
+        Ok(then.is_some_and(|then| then.attr.ctime == now.ctime))
+    }
+
+    /// Removes the snapshots of a round that has changed nothing.
+    async fn withdraw(&self, state: Mark, kept: Option<u32>) -> Result<()> {
+        if let Some(number) = kept {
+            self.target.remove(number).await?;
+        }
+        for end in [&self.target, &self.source] {
+            end.remove_marks(&end.snapshots().await?, |mark| mark.with_kind(MarkKind::State) == state).await?;
+        }
+        Ok(())
+    }
+
+    /// Completes a round, if the snapshot that the target has `made` equals that of the source.
+    async fn confirm(&self, comparison: &mut Comparison, state: Mark, made: u32) -> Result<()> {
+        let own_names = &OwnNames::new(state, made);
+        let survey = Survey { transfer: &self.transfer, own_names, expected: Expected::Finished, verifies: false };
+        let difference = survey.run(comparison).await?.difference;
+        let Situation { source, target, losses, .. } = &look_at(&self.source, &self.target).await?;
+        let checked = check_losses(state.losses, *losses).map_err(MirrorError::from);
+        if let Err(error) = checked.and(difference.map_or(Ok(()), |path| Err(MirrorError::Interference(path)))) {
+            self.target.remove(made).await?;
+            return Err(error);
+        }
+        // Only this removal completes the round.
+        let unfinished = state.with_kind(MarkKind::Unfinished);
+        self.target.remove(target.find(unfinished).ok_or_else(|| lost_snapshot("mark"))?.number).await?;
+
+        let way_back = state.id.reversed();
+        self.source.remove_marks(source, |it| it.id == state.id && it != state || is_promotion(it, way_back)).await?;
+        self.target.remove_marks(target, |it| it.id == way_back).await?;
+        remove_expired(&self.source, source, way_back, Some(state), self.options.keep).await?;
+        remove_expired(&self.target, target, state.id, Some(state), self.options.keep).await
+    }
+}

@@ -1,0 +1,101 @@
+//! [`Row`]: one name in the four trees of a comparison, and the decisions about it (R147).
+
+use std::rc::Rc;
+
+use futures_util::future::try_join_all;
+use pando_proto::acl;
+use pando_proto::mds::FileKind;
+
+use crate::entry::{Entry, permissions};
+use crate::error::Result;
+use crate::history::Entries;
+use crate::moves::Move;
+use crate::own_names::{OwnNames, is_unfinished};
+
+/// See the [module](self).
+#[derive(Debug)]
+pub(crate) struct Row {
+    pub source: Entries,
+    pub target: Entries,
+    /// The move, if the entries are at different places.
+    pub moved: Option<Rc<Move>>,
+}
+
+/// The relation between the contents of both ends, as far as the entries show it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Contents {
+    Equal,
+    Unequal,
+    /// The target has the bytes of the base. The source probably still has them, as after a `chmod` or a new link.
+    DoubtAtSource,
+    /// Nothing is known about the bytes of the target.
+    DoubtAtTarget,
+}
+
+impl Row {
+    /// Returns the entries of the later snapshots, if both ends have the name.
+    pub fn both(&self) -> Option<(&Entry, &Entry)> {
+        self.source.now.as_deref().zip(self.target.now.as_deref())
+    }
+
+    /// Returns true if neither end has changed its inode. Such a row needs no details.
+    pub fn is_untouched(&self) -> bool {
+        self.source.are(Entry::is_untouched_since) && self.target.are(Entry::is_untouched_since)
+    }
+
+    /// Loads what the decisions need.
+    pub async fn load_details(&self) -> Result<()> {
+        if !self.is_untouched() {
+            let entries = [&self.source.now, &self.target.base, &self.target.now].into_iter().flatten();
+            try_join_all(entries.map(|entry| entry.load_details())).await?;
+        }
+        Ok(())
+    }
+
+    pub fn has_equal_attributes(&self) -> bool {
+        self.is_untouched() || self.both().is_some_and(|(wanted, present)| present.has_attributes_of(wanted))
+    }
+
+    /// Compares the contents. Two directories count as equal.
+    pub fn contents(&self) -> Contents {
+        match self.both() {
+            _ if self.is_untouched() => Contents::Equal,
+            None => Contents::Unequal,
+            Some((wanted, present)) if !present.has_shape_of(wanted) => Contents::Unequal,
+            Some((wanted, _)) if wanted.bytes() == 0 => Contents::Equal,
+            _ if !self.target.are(Entry::has_known_bytes_of) => Contents::DoubtAtTarget,
+            _ if self.source.are(Entry::has_known_bytes_of) => Contents::Equal,
+            _ if self.source.are(|now, base| now.attr.mtime == base.attr.mtime) => Contents::DoubtAtSource,
+            _ => Contents::Unequal,
+        }
+    }
+
+    /// Returns true if an interrupted round can have left the target so.
+    pub fn is_explained(&self, has_equal_contents: bool, own_names: &OwnNames) -> bool {
+        let base = self.target.base.as_deref();
+        match (self.source.now.as_deref(), self.target.now.as_deref()) {
+            (None, None) => true,
+            // A directory and a file cannot replace each other in one step.
+            (Some(wanted), None) => base.is_none_or(|base| base.is_dir() != wanted.is_dir()),
+            (None, Some(present)) => own_names.is_leftover(present),
+            (Some(wanted), Some(present)) => {
+                has_equal_contents && (self.has_equal_attributes() || is_on_the_way(base, present, wanted))
+            }
+        }
+    }
+}
+
+/// Returns true if the attributes are those between two of the requests that set them.
+fn is_on_the_way(base: Option<&Entry>, present: &Entry, wanted: &Entry) -> bool {
+    let base = base.filter(|base| base.is_inode_of(present));
+    if base.is_some_and(|base| base.has_permissions_of(wanted)) {
+        return present.has_permissions_of(wanted);
+    }
+    let ends = || base.into_iter().chain([wanted]);
+    // A mode comes before its ACL, and so is narrowed for a moment (R101).
+    let is_narrowed = permissions(&present.attr) == [wanted.attr.mode, wanted.attr.uid, wanted.attr.gid];
+    let is_new = base.is_none() && (is_unfinished(&present.attr) || present.attr.kind() == FileKind::Symlink);
+    let mut xattrs = present.details().xattrs.iter().filter(|xattr| !acl::XATTRS.contains(&&xattr.name[..]));
+    (is_new || is_narrowed || ends().any(|end| permissions(&end.attr) == permissions(&present.attr)))
+        && xattrs.all(|xattr| ends().any(|end| end.details().xattrs.contains(xattr)))
+}

@@ -1,0 +1,186 @@
+//! [`Transfer`]: the copies and comparisons of contents, within the limits for memory and bandwidth.
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::try_join;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pando_client::File;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, sleep_until};
+
+use crate::entry::Entry;
+use crate::error::Result;
+
+/// The contents that are under way, and the names on which a pass works.
+const WINDOW_BYTES: u32 = 64 << 20;
+const PARALLEL_NAMES: usize = 1024;
+/// The size of the pieces of a file. A low bandwidth gets smaller ones, so that each takes a part of a second.
+const PIECE_BYTES: Range<u64> = 64 << 10..4 << 20;
+const PIECES_PER_SECOND: u64 = 8;
+const PARALLEL_PIECES: usize = 16;
+/// Each open file counts with at least this size.
+const MIN_LARGE_FILE_BYTES: u64 = 256 << 10;
+/// The bytes that the requests for one name count for the bandwidth.
+pub(crate) const NAME_BYTES: u64 = 256;
+/// The unused bandwidth of this time may be used later. Timers are too coarse for single small files.
+const BURST_TIME: Duration = Duration::from_millis(50);
+/// Blocks of zeros are not written, unless fewer than this lie between two blocks with data.
+const BLOCK_BYTES: usize = 4096;
+const MIN_HOLE_BYTES: usize = 64 << 10;
+
+/// The work of all rounds of a process.
+#[derive(Debug, Default)]
+pub struct Counters {
+    /// The files that the surveys have found to differ.
+    pub found_files: AtomicU64,
+    /// The sizes of these files, without their known holes.
+    pub found_bytes: AtomicU64,
+    /// The files, links and symlinks that were made at the target.
+    pub sent_files: AtomicU64,
+    /// The bytes of their contents.
+    pub sent_bytes: AtomicU64,
+    /// The bytes that were read for comparisons, from each of the two files.
+    pub compared_bytes: AtomicU64,
+}
+
+pub(crate) fn count(counter: &AtomicU64, amount: u64) {
+    counter.fetch_add(amount, Ordering::Relaxed);
+}
+
+/// See the [module](self).
+#[derive(Debug)]
+pub(crate) struct Transfer {
+    pub counters: Arc<Counters>,
+    bytes_per_second: Option<u64>,
+    /// The time at which the link has carried all that was admitted.
+    busy_until: Cell<Instant>,
+    window: Semaphore,
+    names: Semaphore,
+    /// The sizes of the large files that are under way. An interrupted round loses their progress.
+    large_files: Semaphore,
+}
+
+/// Returns the ranges of some data that have to be written to a new file.
+fn without_holes(data: &[u8]) -> Vec<Range<usize>> {
+    let mut ranges = Vec::<Range<usize>>::new();
+    for (index, block) in data.chunks(BLOCK_BYTES).enumerate() {
+        let start = index * BLOCK_BYTES;
+        match ranges.last_mut() {
+            _ if *block == [0; BLOCK_BYTES][..block.len()] => {}
+            Some(last) if start - last.end < MIN_HOLE_BYTES => last.end = start + block.len(),
+            _ => ranges.push(start..start + block.len()),
+        }
+    }
+    ranges
+}
+
+impl Transfer {
+    pub fn new(counters: Arc<Counters>, bytes_per_second: Option<u64>) -> Self {
+        let window = Semaphore::new(WINDOW_BYTES as usize);
+        Self {
+            counters,
+            bytes_per_second,
+            busy_until: Cell::new(Instant::now()),
+            window,
+            names: Semaphore::new(PARALLEL_NAMES),
+            large_files: Semaphore::new(2 * WINDOW_BYTES as usize),
+        }
+    }
+
+    /// Does the work for one name, when few enough others are under way. Only then does the work take its memory.
+    pub async fn for_name<F: Future>(&self, work: impl FnOnce() -> F) -> F::Output {
+        let _permit = self.names.acquire().await;
+        Box::pin(work()).await
+    }
+
+    /// Waits until so many bytes may be in memory.
+    pub async fn reserve(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
+        self.window.acquire_many(bytes.min(WINDOW_BYTES.into()) as u32).await.ok()
+    }
+
+    /// Waits until the copy of a large file may begin. Few run at once, so that each one ends soon.
+    pub async fn turn_for_large(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
+        let weight = bytes.max(MIN_LARGE_FILE_BYTES).saturating_mul(PIECE_BYTES.end / self.piece_bytes());
+        self.large_files.acquire_many(weight.min(WINDOW_BYTES.into()) as u32).await.ok()
+    }
+
+    /// Waits until the bandwidth allows so many bytes.
+    pub async fn pace(&self, bytes: u64) {
+        let Some(rate) = self.bytes_per_second else { return };
+        let now = Instant::now();
+        let start = self.busy_until.get().max(now.checked_sub(BURST_TIME).unwrap_or(now));
+        self.busy_until.set(start + Duration::from_secs_f64(bytes as f64 / rate as f64));
+        sleep_until(self.busy_until.get()).await;
+    }
+
+    fn piece_bytes(&self) -> u64 {
+        let share = self.bytes_per_second.map_or(u64::MAX, |rate| rate / PIECES_PER_SECOND);
+        share.clamp(PIECE_BYTES.start, PIECE_BYTES.end).next_power_of_two()
+    }
+
+    /// Compares the bytes of two files of one size.
+    pub async fn are_equal(&self, one: &Entry, other: &Entry) -> Result<bool> {
+        if one.is_lost() || other.is_lost() {
+            return Ok(false);
+        }
+        let (one, other) = try_join(one.open(), other.open()).await?;
+        let admit = |bytes| async move {
+            let reserved = self.reserve(2 * bytes).await;
+            self.pace(bytes).await;
+            count(&self.counters.compared_bytes, bytes);
+            reserved
+        };
+        Ok(one.has_same_bytes(&other, self.piece_bytes(), admit).await?)
+    }
+
+    /// Copies the data of a file to a new one. Returns the end of the last write.
+    pub async fn copy(&self, from: &File, to: &File) -> Result<u64> {
+        let piece_bytes = self.piece_bytes();
+        let end = Cell::new(0);
+        let copy_piece = async |(start, length): (u64, u64)| {
+            let _reserved = self.reserve(length).await;
+            let data = from.read_at(start, length as usize).await?;
+            for range in without_holes(&data) {
+                self.pace(range.len() as u64).await;
+                to.write_bytes_at(start + range.start as u64, data.slice(range.clone())).await?;
+                count(&self.counters.sent_bytes, range.len() as u64);
+                end.set(end.get().max(start + range.end as u64));
+            }
+            Result::<()>::Ok(())
+        };
+        let pieces_of = |Range { start, end }: Range<u64>| {
+            (start..end).step_by(piece_bytes as usize).map(move |at| (at, piece_bytes.min(end - at)))
+        };
+        let pieces = stream::iter(from.data_ranges().await?.into_iter().flat_map(pieces_of));
+        pieces.map(copy_piece).buffer_unordered(PARALLEL_PIECES).try_collect::<()>().await?;
+        Ok(end.get())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_runs_of_zeros_become_holes() {
+        let mut data = vec![0; 200_001];
+        assert_eq!(without_holes(&data), []);
+        for at in [5000, 20_000, 200_000] {
+            data[at] = 1;
+        }
+        assert_eq!(without_holes(&data), [4096..20_480, 196_608..200_001]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn parallel_copies_share_the_bandwidth_and_a_pause_saves_none() {
+        let transfer = Transfer::new(Arc::default(), Some(1000));
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let began = Instant::now();
+        futures_util::future::join_all((0..100).map(|_| transfer.pace(100))).await;
+        assert_eq!((began.elapsed() + BURST_TIME).as_secs(), 10);
+    }
+}

@@ -1,0 +1,370 @@
+//! [`update`]: the pass that makes the living tree of the target equal to the snapshot of the source (R147).
+//!
+//! 1. A renamed directory moves into a work directory if its name or its parent has to go.
+//! 2. The pass goes from the top down. Each directory gets its entries, and then its attributes.
+//! 3. The work directory is removed. The top, and the parents that directories have left, get their times again.
+//!
+//! The pass removes only what the target's snapshot has, and only if it is unchanged.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pando_client::Dir;
+use pando_proto::Errno;
+use pando_proto::mds::RenameMode;
+use tokio::sync::{OnceCell, Semaphore};
+
+use crate::comparison::{Comparison, Departure, Named, PARALLEL_ROWS, Place};
+use crate::entry::Entry;
+use crate::error::{MirrorError, Result};
+use crate::links::has_links;
+use crate::listing::{Listings, walk};
+use crate::living;
+use crate::own_names::OwnNames;
+use crate::request::{request, stat};
+use crate::row::Row;
+use crate::survey::Findings;
+use crate::transfer::{NAME_BYTES, Transfer, count};
+
+/// The trees that are removed at the same time, and the changes of one list.
+const PARALLEL_TREES: usize = 32;
+const PARALLEL_CHANGES: usize = 128;
+/// The entries of new directories that are in memory with their bodies.
+const LISTED_BODIES: usize = 4096;
+/// The time between two changes of the work directory. Its ctime shows the next attempt when this one has ended.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A directory that has its name at the target, and awaits its entries.
+struct Visit<'a> {
+    place: Place<'a>,
+    dir: Dir,
+    /// The row of the directory, unless it is a passage.
+    row: Option<Row>,
+}
+
+/// See the [module](self).
+struct Update<'a> {
+    comparison: &'a Comparison,
+    findings: &'a Findings,
+    transfer: &'a Transfer,
+    own_names: &'a OwnNames,
+    /// The work directory, unless the target has no room for it.
+    work_dir: Option<Dir>,
+    /// The living inodes for the files with several names. The first name of a new file creates its inode.
+    inodes: RefCell<BTreeMap<u64, Rc<OnceCell<u64>>>>,
+    /// The kept files with several names that have got their attributes.
+    attributes_set: RefCell<BTreeSet<u64>>,
+    /// The directory and the name that each moving directory has after step 1, by its lasting number.
+    origins: RefCell<BTreeMap<u64, (Dir, Bytes)>>,
+    removals: Semaphore,
+    /// The entries whose bodies may have come with their listings.
+    bodies: Semaphore,
+    /// The first refusal for lack of space. The pass then only removes, so that the next attempt finds more room.
+    no_space: RefCell<Option<MirrorError>>,
+}
+
+async fn for_each<T>(items: impl IntoIterator<Item = T>, change: impl AsyncFn(T) -> Result<()>) -> Result<()> {
+    stream::iter(items).map(|item| change(item)).buffer_unordered(PARALLEL_CHANGES).try_collect().await
+}
+
+/// Makes the changes that a survey has found, below the living directory `top`.
+pub(crate) async fn update(
+    comparison: &Comparison,
+    findings: &Findings,
+    transfer: &Transfer,
+    own_names: &OwnNames,
+    top: &Dir,
+) -> Result<()> {
+    if findings.difference.is_none() {
+        return Ok(());
+    }
+    let needs_work_dir = comparison.moves.at_target.keys().any(|ino| !findings.departures.contains_key(ino));
+    let work_dir = match living::create_dir(top, &own_names.work_dir()).await {
+        // The ctime of the top shows the next attempt that this one has begun.
+        Err(error) if error.lacks_space() && !needs_work_dir => {
+            request!(top, SetAttr, SetAttrRequest { mtime_now: true }).map(|_| None)?
+        }
+        created => Some(created?),
+    };
+    let update = Update {
+        comparison,
+        findings,
+        transfer,
+        own_names,
+        work_dir,
+        inodes: RefCell::default(),
+        attributes_set: RefCell::default(),
+        origins: RefCell::default(),
+        bodies: Semaphore::new(LISTED_BODIES),
+        removals: Semaphore::new(PARALLEL_TREES),
+        no_space: RefCell::default(),
+    };
+    let outcome = tokio::select! {
+        biased;
+        outcome = Box::pin(update.run(top)) => outcome,
+        () = update.beat() => unreachable!("the heartbeat never ends"),
+    };
+    // No read of a snapshot gives these errors.
+    outcome.map_err(|error| match error.errno() {
+        Some(Errno::ENOENT | Errno::EEXIST | Errno::ENOTEMPTY | Errno::ENOTDIR) => {
+            MirrorError::Interference(error.to_string())
+        }
+        _ => error,
+    })
+}
+
+impl<'a> Update<'a> {
+    async fn run(&self, top: &Dir) -> Result<()> {
+        self.find_kept_inodes(top).await?;
+        self.gather_moving(top).await?;
+        let row = self.comparison.top();
+        let first = self.comparison.enter(&row).map(|place| Visit { place, dir: top.clone(), row: Some(row) });
+        walk(first.into_iter().collect(), |visit| self.visit(visit)).await?;
+        if let Some(error) = self.no_space.take() {
+            return Err(error);
+        }
+        let set_times = async |(ino, (parent, _)): (u64, (Dir, Bytes))| match self.findings.departures.get(&ino) {
+            Some(Departure::Direct(wanted)) => living::set_times(&parent, &stat(wanted).await?).await,
+            _ => Ok(()),
+        };
+        for_each(self.origins.take(), set_times).await?;
+        if self.work_dir.is_some() {
+            living::remove_dir(&top.below(&self.own_names.work_dir())).await?;
+        }
+        living::set_times(top, &self.comparison.source.now.attr).await
+    }
+
+    async fn beat(&self) {
+        loop {
+            if let Some(dir) = &self.work_dir {
+                // Without the change, the next attempt only compares more bytes.
+                let _ = request!(dir, SetAttr, SetAttrRequest { mtime_now: true });
+            }
+            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
+        }
+    }
+
+    /// Finds the inodes that get further names, while their paths are still those of the snapshot.
+    async fn find_kept_inodes(&self, top: &Dir) -> Result<()> {
+        let plan = &self.findings.links;
+        for_each(&plan.unsettled, async |file| {
+            let Some(kept) = plan.kept.get(file) else { return Ok(()) };
+            let ino = match &kept.path {
+                Some(path) => stat(&living::find(top, path).await.map(|(dir, name)| dir.below(&name))?).await?.ino,
+                None => kept.lasting_ino.0,
+            };
+            self.inodes.borrow_mut().insert(*file, Rc::new(ino.into()));
+            Ok(())
+        })
+        .await
+    }
+
+    async fn gather_moving(&self, top: &Dir) -> Result<()> {
+        if !self.comparison.moves.are_due {
+            return Ok(());
+        }
+        // All paths are those of the snapshot until the first rename.
+        let moving = &self.comparison.moves.at_target;
+        let find = async |(ino, present): (&u64, &Rc<Entry>)| {
+            if !matches!(self.findings.departures.get(ino), Some(Departure::Needless)) {
+                let origin = living::find(top, &present.path()).await?;
+                self.origins.borrow_mut().insert(*ino, origin);
+            }
+            Ok(())
+        };
+        for_each(moving, find).await?;
+        let Some(work_dir) = &self.work_dir else { return Ok(()) };
+        let gather = async |ino: &u64| {
+            let number = Bytes::from(ino.to_string());
+            let Some(from) = self.origin_of(*ino) else { return Ok(()) };
+            living::rename(&from, &work_dir.below(&number), RenameMode::NoReplace).await?;
+            self.origins.borrow_mut().insert(*ino, (work_dir.clone(), number));
+            Ok(())
+        };
+        for_each(moving.keys().filter(|ino| !self.findings.departures.contains_key(ino)), gather).await
+    }
+
+    fn origin_of(&self, lasting_ino: u64) -> Option<Dir> {
+        self.origins.borrow().get(&lasting_ino).map(|(dir, name)| dir.below(name))
+    }
+
+    /// Runs a change that needs space, unless the target has none.
+    async fn if_space<T>(&self, change: impl Future<Output = Result<T>>) -> Result<Option<T>> {
+        if self.no_space.borrow().is_some() {
+            return Ok(None);
+        }
+        self.transfer.pace(NAME_BYTES).await;
+        match change.await {
+            Err(error) if error.lacks_space() => {
+                self.no_space.borrow_mut().get_or_insert(error);
+                Ok(None)
+            }
+            outcome => outcome.map(Some),
+        }
+    }
+
+    async fn visit(&self, Visit { place, dir, row }: Visit<'a>) -> Result<Vec<Visit<'a>>> {
+        let is_new = place.target.dirs.now.is_none();
+        let dir = &if is_new { dir } else { dir.found_again().await? };
+        let wanted = row.as_ref().and_then(|row| row.source.now.as_ref());
+        let body_count = if is_new { wanted.map_or(0, |it| it.attr.entries.min(PARALLEL_ROWS as u64)) } else { 0 };
+        let _bodies = self.bodies.acquire_many(body_count as u32).await;
+        let has_new_time = &Cell::new(false);
+        let visit = async |named: Named| {
+            has_new_time.set(has_new_time.get() || !named.row.is_untouched());
+            Ok(Vec::from_iter(self.settle(dir, named, has_new_time).await?))
+        };
+        let mut below = self.comparison.visit_names(&place, is_new, visit).await?;
+        let passages = self.comparison.passages(&place).into_iter();
+        below.extend(passages.map(|(name, place)| Visit { place, dir: dir.below(&name), row: None }));
+
+        match row.as_ref().and_then(|row| Some((row, row.source.now.as_deref()?))) {
+            Some((row, wanted)) if is_new || !row.has_equal_attributes() => {
+                let present = row.target.now.as_deref().filter(|present| present.is_dir());
+                self.if_space(living::set_attributes(dir, present, wanted)).await?;
+            }
+            _ if !has_new_time.get() => {}
+            Some((_, wanted)) => _ = self.if_space(living::set_times(dir, &wanted.attr)).await?,
+            None => {
+                if let Some(wanted) = &place.source.dirs.now {
+                    self.if_space(living::set_times(dir, &stat(wanted).await?)).await?;
+                }
+            }
+        }
+        Ok(below)
+    }
+
+    /// Gives a name its inode. Returns the directory behind it, if that needs a visit.
+    async fn settle(
+        &self,
+        dir: &Dir,
+        Named { name, row, arrival, .. }: Named,
+        has_new_time: &Cell<bool>,
+    ) -> Result<Option<Visit<'a>>> {
+        let present = row.target.now.as_deref();
+        let obstacle = present.filter(|it| row.source.now.as_ref().is_none_or(|wanted| wanted.is_dir() != it.is_dir()));
+        match obstacle {
+            Some(tree) if tree.is_dir() => Box::pin(self.remove_tree(dir, tree)).await?,
+            Some(file) => self.remove_file(dir, file).await?,
+            None => {}
+        }
+        let row = arrival.unwrap_or(row);
+        let work = || async {
+            row.load_details().await?;
+            match row.source.now.clone() {
+                Some(wanted) if wanted.is_dir() => self.settle_dir(dir, &name, row).await,
+                Some(wanted) => self.settle_file(dir, &row, &wanted, has_new_time).await.map(|()| None),
+                None => Ok(None),
+            }
+        };
+        self.transfer.for_name(work).await
+    }
+
+    async fn settle_dir(&self, parent: &Dir, name: &Bytes, row: Row) -> Result<Option<Visit<'a>>> {
+        let mut dir = parent.below(name);
+        match row.target.now.as_deref().filter(|present| present.is_dir()) {
+            Some(present) => {
+                // All directories above have their final places, so the rename cannot form a cycle.
+                if let Some(from) = self.origin_of(present.attr.lasting_ino) {
+                    living::rename(&from, &dir, RenameMode::NoReplace).await?;
+                }
+            }
+            None => match self.if_space(living::create_dir(parent, name)).await? {
+                Some(created) => dir = created,
+                None => return Ok(None),
+            },
+        }
+        let place = self.comparison.enter(&row).filter(|place| !place.is_settled() || !row.has_equal_attributes());
+        Ok(place.map(|place| Visit { place, dir, row: Some(row) }))
+    }
+
+    async fn settle_file(&self, dir: &Dir, row: &Row, wanted: &Entry, has_new_time: &Cell<bool>) -> Result<()> {
+        let present = row.target.now.as_deref().filter(|present| !present.is_dir());
+        let stays = |present: &&Entry| match has_links(row) {
+            true => self.findings.links.kept.get(&wanted.attr.ino).is_some_and(|it| it.shown_ino == present.attr.ino),
+            false => self.findings.has_equal_contents(row),
+        };
+        match present.filter(stays) {
+            Some(_) if row.has_equal_attributes() => {}
+            Some(present) => _ = self.if_space(self.change_attributes(dir, present, wanted)).await?,
+            None => {
+                has_new_time.set(true);
+                self.if_space(self.replace_file(dir, present, wanted)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn change_attributes(&self, dir: &Dir, present: &Entry, wanted: &Entry) -> Result<()> {
+        if present.is_linked() && !self.attributes_set.borrow_mut().insert(present.attr.ino) {
+            return Ok(());
+        }
+        living::change_attributes(dir, present, wanted).await
+    }
+
+    /// Creates a file or a link. One that replaces a file takes its name in one step.
+    async fn replace_file(&self, dir: &Dir, present: Option<&Entry>, wanted: &Entry) -> Result<()> {
+        wanted.load_details().await?;
+        let name =
+            &present.map_or_else(|| wanted.name().clone(), |present| self.own_names.for_files(&[present, wanted]));
+        let inode = match wanted.is_linked() {
+            true => Rc::clone(self.inodes.borrow_mut().entry(wanted.attr.ino).or_default()),
+            false => Rc::default(),
+        };
+        let mut is_created = false;
+        let create = || {
+            is_created = true;
+            living::create_file(self.transfer, dir, name, wanted)
+        };
+        let ino = *inode.get_or_try_init(create).await?;
+        if !is_created {
+            living::link(ino, &dir.below(name)).await?;
+        }
+        if let Some(present) = present {
+            living::remove_file(&dir.below(wanted.name()), &dir.below(name), present, RenameMode::Exchange).await?;
+        }
+        count(&self.transfer.counters.sent_files, 1);
+        Ok(())
+    }
+
+    async fn remove_file(&self, dir: &Dir, present: &Entry) -> Result<()> {
+        let work = || async {
+            self.transfer.pace(NAME_BYTES).await;
+            let aside = dir.below(&self.own_names.for_files(&[present]));
+            living::remove_file(&dir.below(present.name()), &aside, present, RenameMode::NoReplace).await
+        };
+        self.transfer.for_name(work).await
+    }
+
+    /// Removes a directory with the entries that its snapshot has. A newer entry makes that fail.
+    async fn remove_tree(&self, parent: &Dir, top: &Entry) -> Result<()> {
+        let _turn = self.removals.acquire().await;
+        let emptied = &RefCell::new(Vec::new());
+        let empty = |(depth, place, listed): (usize, Dir, Dir)| async move {
+            let dir = &place.found_again().await?;
+            emptied.borrow_mut().push((depth, place));
+            let entries = stream::try_unfold(Listings::new([Some(listed)], None), async |mut listing| {
+                Ok(listing.next().await?.and_then(|(_, [entry])| entry).map(|entry| (entry, listing)))
+            });
+            let remove = |entry: Rc<Entry>| async move {
+                match entry.is_dir() {
+                    true if self.comparison.moves.takes(&entry) => Ok(Vec::new()),
+                    true => Ok(vec![(depth + 1, dir.below(entry.name()), entry.place())]),
+                    false => self.remove_file(dir, &entry).await.map(|()| Vec::new()),
+                }
+            };
+            entries.map_ok(remove).try_buffer_unordered(PARALLEL_CHANGES).try_concat().await
+        };
+        walk(vec![(0, parent.below(top.name()), top.place())], empty).await?;
+        let mut emptied = emptied.take();
+        emptied.sort_by_key(|(depth, _)| *depth);
+        for level in emptied.chunk_by(|one, next| one.0 == next.0).rev() {
+            for_each(level.iter().map(|(_, place)| place), living::remove_dir).await?;
+        }
+        Ok(())
+    }
+}

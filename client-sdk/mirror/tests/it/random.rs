@@ -1,0 +1,208 @@
+//! Rounds under random changes. They are dropped at random steps, and meet changes at the target, and promotions.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pando_client::{OpenOptions, RestoreOptions, XattrMode};
+use pando_mirror::{MirrorError, Options, Refusal};
+use pando_proto::acl;
+
+use crate::rig::{Site, acl_for, assert_equal, discarding, mirrored, until};
+
+/// No clone is made beyond so many entries.
+const MAX_ENTRIES: usize = 50;
+
+struct Dice(u64);
+
+impl Dice {
+    fn below(&mut self, count: usize) -> usize {
+        pando_proto::random::splitmix(&mut self.0) as usize % count
+    }
+
+    fn one_of(&mut self, paths: &[PathBuf]) -> PathBuf {
+        paths[self.below(paths.len())].clone()
+    }
+
+    /// Returns a condition that holds after a random number of polls.
+    fn countdown(&mut self) -> impl FnMut() -> bool + use<> {
+        let mut polls = 10 + self.below(70);
+        move || {
+            polls = polls.saturating_sub(1);
+            polls == 0
+        }
+    }
+}
+
+/// Returns the directories and the other entries of a site's newest state. A listing of the living tree would fill clones.
+async fn paths_of(site: &Site) -> [Vec<PathBuf>; 2] {
+    let mut paths = [vec![], vec![PathBuf::from("/d/f")]];
+    for (path, text) in site.view(&format!("/d/.snapshots/{}", site.status().await.complete.unwrap())).await {
+        paths[usize::from(!text.starts_with("Directory"))].push(Path::new("/d").join(path).components().collect());
+    }
+    paths
+}
+
+/// Tries random changes. Only a source gets the settings that would keep a directory from being removed.
+async fn change(site: &Site, dice: &mut Dice, count: usize, is_source: bool) {
+    let [mut dirs, mut files] = paths_of(site).await;
+    let is_small = dirs.len() + files.len() < MAX_ENTRIES;
+    dirs.extend(["/out/a", "/out/b"].map(PathBuf::from));
+    files.extend(["/out/a/f", "/out/b/g"].map(PathBuf::from));
+    for _ in 0..count {
+        let dir = dice.one_of(&dirs[1..]);
+        let file = dice.one_of(&files);
+        let new = dice.one_of(&dirs).join(["a", "b", "c", "f", "g", "h"][dice.below(6)]);
+        let any = [dice.one_of(&dirs), file.clone()][dice.below(2)].clone();
+        let x = dice.below(1000);
+        let content = vec![x as u8; [0, 9, 9, 2000, 9000][x % 5]];
+        let xattr =
+            [&b"user.a"[..], b"trusted.b", b"security.capability", acl::ACCESS_XATTR, acl::DEFAULT_XATTR][x % 5];
+        let roll = dice.below(if is_source { 36 } else { 32 });
+        let changing = async {
+            match roll {
+                0..=2 => site.create_dir_all(&new).await.map(|()| dirs.push(new.clone())),
+                3..=6 => site.write(&new, content).await.map(|()| files.push(new.clone())),
+                7 => site.write(&file, content).await,
+                8 => site.rewrite(&file).await,
+                9..=12 => site.hard_link(&file, &new).await,
+                13 => site.symlink(["a", "../b"][x % 2], &new).await,
+                14 => site.remove_file(&file).await,
+                15 if x < 500 || !is_small => site.remove_dir_all(&dir).await,
+                15 | 16 => site.rename(&file, &new).await,
+                17..=19 => site.rename(&dir, &new).await.map(|()| dirs.push(new.clone())),
+                // A directory takes the place of its parent, which moves below it.
+                20 if dir.iter().count() > 3 => {
+                    let parent = dir.parent().unwrap();
+                    site.rename(&dir, "/d/swap").await?;
+                    site.exchange(parent, "/d/swap").await?;
+                    site.rename("/d/swap", &dir).await
+                }
+                20 | 21 => site.exchange(&dir, dice.one_of(&dirs[1..])).await,
+                22 => site.exchange(&dir, &file).await,
+                23 => site.set_permissions(&any, [0o4755, 0o2770, 0, 0o644][x % 4]).await,
+                24 => site.lchown(&any, Some(x as u32), Some(7)).await,
+                25 | 26 => site.set_xattr(&any, xattr, acl_for(x as u32), XattrMode::Set).await,
+                27 => site.remove_xattr(&any, xattr).await,
+                28 => {
+                    let open = OpenOptions::new().write(true).open(site, &file).await?;
+                    open.write_at(x as u64 * 100, "in place").await?;
+                    open.close().await
+                }
+                29 => site.split_subtree(&dir).await.map(drop),
+                // The clone has equal contents, and no links.
+                30 | 31 if is_small => {
+                    site.clone_tree(&dir, &new).await?;
+                    if x < 500 { site.exchange(&dir, &new).await } else { Ok(()) }
+                }
+                32 => site.restore(&any, &RestoreOptions::default()).await.map(drop),
+                33 if x < 400 => site.roll_back("/d", "last").await.map(drop),
+                34 => {
+                    let base = dice.one_of(&dirs);
+                    let since = site.snapshot_for_promotion(&base).await?;
+                    let job = format!("/job-{}", since.number);
+                    let _ = site.clone_tree(since.path_in(&base), &job).await;
+                    let _ = site.write(format!("{job}/a/f"), content).await;
+                    let promoted = site.promote(&job, &base, &since).await;
+                    for it in site.snapshots(&base).await?.snapshots.iter().filter(|it| it.name.starts_with("run-")) {
+                        let _ = site.remove_snapshot(&base, &it.name).await;
+                    }
+                    site.remove_snapshot(&base, &format!("@{}", since.number)).await.and(promoted)
+                }
+                _ => Ok(()),
+            }
+        };
+        if changing.await.is_ok() {
+            println!("  {roll}: {:?}", (dir, file, new, any, x));
+        }
+    }
+}
+
+/// Compares the quick diff with the walk. A snapshot of another directory has the same tree, and needs the walk.
+async fn check_diff(site: &Site) {
+    if site.try_exists("/d/.snapshots/last").await.unwrap() {
+        let now = site.create_temporary_snapshot("/d", "").await.unwrap();
+        let quick = site.diff("/d/.snapshots/last", now.path_in("/d")).await.unwrap();
+        assert_eq!(quick, site.diff("/.snapshots/last/d", now.path_in("/d")).await.unwrap(), "R145");
+        for (dir, name) in [("/d", &format!("@{}", now.number)[..]), ("/d", "last"), ("/", "last")] {
+            site.remove_snapshot(dir, name).await.unwrap();
+        }
+    }
+    for dir in ["/", "/d"] {
+        site.create_snapshot(dir, "last").await.unwrap();
+    }
+}
+
+/// Writes at the target in the middle of a round. The write has to last, and has to stop the mirror.
+async fn write_during_round(a: &Site, b: &Site, dice: &mut Dice) {
+    let [dirs, files] = paths_of(b).await;
+    let path = [dice.one_of(&dirs).join("f"), dice.one_of(&files)][dice.below(2)].clone();
+    let note = format!("precious {}", dice.0);
+    let mut is_written = false;
+    let run = async |mirror: &mut pando_mirror::Mirror| {
+        let mut round = Box::pin(mirror.round());
+        let early = until(&mut round, dice.countdown()).await;
+        is_written = b.write_small(&path, note.clone().into(), 0o644, false).await.is_ok();
+        if let Some(outcome) = early { outcome } else { round.await }
+    };
+    if let Ok(round) = a.with_mirror(b, Options::default(), run).await {
+        a.check_state(b, &round).await;
+    }
+    println!("  write to {}: {is_written}", path.display());
+    let mut has_note = false;
+    for (path, text) in b.view("/d").await {
+        has_note |= text.starts_with("File") && b.read(Path::new("/d").join(path)).await.unwrap() == note;
+    }
+    // A symlink may have led out of the tree.
+    if is_written && (has_note || !b.read(&path).await.is_ok_and(|content| content == note)) {
+        assert!(has_note, "R147");
+        let outcome = a.round(b, Options::default()).await;
+        assert!(matches!(outcome, Err(MirrorError::Refused(Refusal::Changed(_)))), "{outcome:?}");
+        a.mirror_with(b, discarding()).await;
+    }
+}
+
+async fn run(seed: u64, rounds: usize) {
+    let dice = &mut Dice(seed);
+    let (mut a, mut b) = mirrored("a/b/c/ b/a/ c/ f a/f a/b/f a/b/c/g b/a/f c/h b/g=a/b/f").await;
+    for site in [&a, &b] {
+        site.make("/out/a/ /out/b/ /out/a/f /out/b/g").await;
+        site.set_trash("/d", Some(Duration::from_secs(3600))).await.unwrap();
+    }
+    for round in 0..rounds {
+        let roll = dice.below(10);
+        println!("seed {seed}, round {round}, kind {roll}");
+        let count = dice.below(25);
+        change(&a, dice, count, true).await;
+        check_diff(&a).await;
+        for _ in 0..dice.below(4) {
+            let round = a.round_until(&b, Options::default(), dice.countdown()).await.unwrap();
+            println!("  dropped: {}", round.is_none());
+        }
+        match roll {
+            0 | 1 => write_during_round(&a, &b, dice).await,
+            2 | 3 => {
+                change(&b, dice, 12, false).await;
+                let before = b.view("/d").await;
+                if let Some(kept) = a.round(&b, discarding()).await.unwrap().kept {
+                    assert_equal(&before, &b.view(&format!("/d/.snapshots/{kept}")).await);
+                }
+            }
+            4 => {
+                let state = b.promote_target(false).await.unwrap().state.unwrap();
+                assert_equal(&a.view(&format!("/d/.snapshots/{state}")).await, &b.view("/d").await);
+                (a, b) = (b, a);
+                change(&a, dice, 8, true).await;
+                a.mirror_with(&b, discarding()).await;
+            }
+            _ => {}
+        }
+        while a.round(&b, Options::default()).await.unwrap().is_repeated {}
+        assert_eq!(a.status().await.complete, b.status().await.complete);
+    }
+}
+
+#[tokio::test]
+async fn r147_each_state_equals_its_source_and_no_write_is_lost() {
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
+    run(number("PROPTEST_RNG_SEED", 1), number("PANDO_MIRROR_ROUNDS", 25) as usize).await;
+}

@@ -1,0 +1,131 @@
+//! `pando mirror` between real clusters, and the requests of `pando diff` (R145 to R147).
+
+use pando_test_support::servers::Postgres;
+
+use crate::cli::mount_scripts::run_script;
+use crate::cli::snapshots::HELPERS;
+use crate::load::stores::start_s3;
+
+/// `start_b` starts a second cluster, and `b` runs a command there. `are_equal` compares two directories.
+const SITES: &str = r#"
+start_b() {
+  : >b.json; "$PANDO" up --json --osds 1 --data data-b --mon-port $port_b "$@" >b.json &
+  cluster_b=$!; wait_for test -s b.json
+}
+B=127.0.0.1:$port_b
+b() { "$PANDO" --mons $B "$@"; }
+mirror() { pando mirror run /home pando://$B/home "$@"; }
+are_equal() { rsync -naHAXci --modify-window=-1 --delete $1/ $2/ | diff /dev/null -; }
+"#;
+
+fn run_with_sites(script: &str) {
+    run_script(&format!("port_b={}{HELPERS}{SITES}{script}", pando_test_support::ports::reserve_port()));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r146_the_drill_of_the_manual_works_between_two_authorities() {
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/mirror.md")).unwrap();
+    let printed = |heading: &str| {
+        let block = manual.split(heading).nth(1).unwrap().split("```").nth(1).unwrap();
+        block.strip_prefix("sh").unwrap().replace("a1", "$PANDO_MONS").replace("b1", "$B").replace("\n# ", "\nstep #")
+    };
+    let before = r#"start_cluster --secure --mds 3; start_b --secure --mds 3; ln -s data/credentials a; ln -s data-b/credentials b
+        pando --credential a/admin.root.pem setting set acl on; b --credential b/admin.root.pem setting set acl on
+        start_mount A nodev,credential=a/admin.root.pem; PANDO_MONS=$B start_mount B nodev,credential=b/admin.root.pem
+        make_tree A/home; setfacl -m u:77:r,d:g:5:rx A/home/deep; mknod A/home/null c 1 3; cp -a A/home first
+        steps=0; step() { case $((steps += 1)) in
+          1) echo unsent >A/home/unsent; pando umount A; kill -9 $cluster; fails wait $cluster ;;
+          2) are_equal first B/home; [ $(du -k B/home/sparse | cut -f 1) -lt 5000 ]; echo work >B/home/deep/work; mv B/home/deep B/home/moved
+             start_cluster --secure --mds 3; start_mount A nodev,credential=a/admin.root.pem
+             says 'was promoted' mirror --credential a/mirror.pem --to-credential b/mirror.pem --every 1m ;;
+          3) are_equal B/home A/home; grep unsent A/home/.snapshots/before-mirror-*/unsent; echo last >B/home/last ;;
+          4) are_equal B/home A/home; echo back >A/home/back ;;
+        esac >&2; }"#;
+    let after = r#"are_equal A/home B/home; [ $(grep -c ': sent 1 file (5 B) in' rounds) = 3 ]
+        at_a mirror status | grep '^/home  *source'; at_b --json mirror status /home | grep '"role":"target"'
+        says to-credential mirror --credential a/mirror.pem --timeout 2
+        b --credential b/admin.root.pem user add squashed --root-squash --dir b
+        says 'only root' mirror --credential a/mirror.pem --to-credential b/squashed.pem"#;
+    run_with_sites(&format!("{before}{}{{{}}} >rounds\n{after}", printed("## Begin\n"), printed("## The bad day\n")));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r146_a_service_outlasts_an_outage_and_a_kill_and_its_age_shows_a_hang() {
+    run_with_sites(
+        r#"start_cluster; start_b; b setting set session_timeout_millis 5s; pando mkdir /home
+        serve() { "$PANDO" --timeout 3 mirror run /home pando://$B/home --every 1s --bandwidth 1M --http 127.0.0.1 2>log & service=$!; }
+        has_arrived() { b cat /home/.snapshots/$(b --json mirror status /home | sed 's/.*"state":"\([^"]*\)".*/\1/')/$1; }
+        send() { echo $1 | pando put - /home/$1; wait_for has_arrived $1; }
+        metric() { curl -s $(grep -om1 'http.*metrics' log) | grep "^pando_mirror_$1"; }
+        serve; send first; metric 'sent_files_total 1$'
+        kill -9 $cluster_b; wait_for metric 'failed_rounds_total [2-9]'; [ $(pando snapshot ls /home | grep -c mirror-) -le 2 ]
+        start_b; send second
+        kill -STOP $service; is_old() { "$@" --json mirror status /home | grep -E '"age_seconds":([3-9]|[0-9]{2})'; }
+        wait_for is_old pando; wait_for is_old b
+        kill -9 $service; serve; send third
+        echo own | b put - /home/own; fails wait $service; grep -x '+ own' log
+        b rm /home/own; serve; send fourth; kill $service; wait $service"#,
+    );
+}
+
+#[test]
+fn a_wrong_target_is_refused_and_nothing_changes() {
+    run_script(
+        r#"start_cluster; pando mkdir -p /home/ann /other; pando ln -s /home/ann /way; pando snapshot create /other v1
+        to() { pando mirror run /home "pando://localhost:$port$1" "${@:2}"; }
+        for inside in /home /home/copy /way/copy /other/../home/ann /; do says 'contains the other' to $inside --discard-changes; done
+        for frozen in /other/.snapshots/v1 /other/.snapshots/v1/copy /other/.snapshots/new; do says snapshot to $frozen; done
+        says 'mkdir -p' to /missing/copy; says 'only root' to /copy --uid 7; says pando://b1 pando mirror run /home /other
+        says 'cannot be used' to /copy --verify --every 1m; says 'no mirror' pando mirror status /home
+        says 'not the target' pando mirror promote /home
+        [ "$(pando find / | sort | xargs)" = '/ /home /home/ann /other /way' ]; pando snapshot ls /home | grep 'no snapshots'
+        to /copy; pando stat /copy/ann; says 'target of another' to /copy/inner"#,
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r146_a_full_target_keeps_its_base_and_goes_on_with_more_room() {
+    run_with_sites(
+        r#"mkdir data-b; mount -t tmpfs -o size=600M tmpfs data-b; start_cluster; start_b; start_mount a; PANDO_MONS=$B start_mount b
+        make_tree a/home; base=$(mirror | cut -d : -f 1); head -c 20M /dev/urandom >a/home/new
+        fallocate -l $(($(df -B1 --output=avail data-b | tail -1) - (20 << 20))) data-b/other
+        for _ in 1 2; do says ENOSPC mirror; done
+        b mirror status /home | grep $base; are_equal {a,b}/home/.snapshots/$base
+        rm data-b/other; wait_for mirror; are_equal a/home b/home
+        # A rename within a reached quota needs no room.
+        b quota set /home/deep --files 5; is_reached() { b mkdir /home/deep/x && b rm -r /home/deep/x && return 1 || true; }; wait_for is_reached
+        mv a/home/deep/er a/home/deep/est; mirror
+        touch a/home/deep/more; rm a/home/new; says EDQUOT mirror; [ ! -e b/home/new ]
+        b quota set /home/deep --files 1000; wait_for mirror; are_equal a/home b/home"#,
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_mirror_leads_into_a_database_and_a_bucket_and_back() {
+    let (Some(database), Some(s3)) = (Postgres::start(), start_s3()) else { return };
+    let variables: String = s3.environment().iter().map(|(name, value)| format!("export {name}='{value}'\n")).collect();
+    let start = format!("start_b --metadata-store '{}' --data-store s3://pando/mirror\n", database.url(&[]));
+    let script = r#"start_cluster; start_mount a; PANDO_MONS=$B start_mount b; make_tree a/home; mirror; are_equal a/home b/home
+        b mirror promote /home; echo more >>b/home/large; mv b/home/deep b/home/empty
+        b mirror run /home pando://$PANDO_MONS/home | grep 'sent 2 files'; are_equal b/home a/home"#;
+    run_with_sites(&format!("{variables}{start}{script}"));
+}
+
+#[test]
+fn r145_a_diff_takes_the_same_requests_in_any_tree() {
+    run_script(
+        r#"start_cluster --mds 1 --http 127.0.0.1:0; start_mount a; mkdir -p a/home/{flat,{1..40}/sub}; (cd a/home/flat; touch {1..3000})
+        pando snapshot create /home v1; touch a/home/flat/new; pando umount a; pando snapshot create /home v2
+        rank=$(curl -s $(grep -o 'http://[0-9.:]*' up.json)/targets | grep -o '127[0-9.:]*' | sed -n 1p)
+        listings() { curl -s $rank/metrics | awk '/duration_seconds_count.*"readdir"/ { sum += $2 } END { print sum + 0 }'; }
+        for new in v2 ''; do
+          before=$(listings); [ "$(pando diff /home v1 $new)" = '+ flat/new' ]; [ $(($(listings) - before)) = 4 ]
+        done
+        # This user may make no snapshot, and walks.
+        [ "$(pando --uid 7 diff /home v1)" = '+ flat/new' ]; [ $(listings) -gt 150 ]"#,
+    );
+}
