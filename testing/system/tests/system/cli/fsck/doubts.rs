@@ -265,11 +265,16 @@ async fn r146_a_loss_at_the_source_stops_the_mirror() {
     doomed.client.remove_file("/d/lost").await.unwrap();
     let is_refused = |line: &str| failure(&doomed.site.pando(line)).1.contains("source has lost data");
     assert!(is_refused(&run) && is_refused(&discard));
+    // The last state and the trash have the damaged file too.
+    let state = doomed.client.snapshots("/d").await.unwrap().snapshots.remove(0).name;
+    doomed.site.text(&format!("snapshot rm /d {state}"));
+    doomed.site.text("trash empty /");
     wait_until("the check is clean", || {
         doomed.site.pando("fsck --repair --yes");
         !doomed.client.map().has_unchecked_loss()
     });
-    assert!(is_refused(&run) && copy.read("/d/lost").await.unwrap() == LOG[..]);
+    assert!(failure(&doomed.site.pando(&run)).1.contains("--discard-changes"));
+    assert!(copy.read("/d/lost").await.unwrap() == LOG[..]);
     doomed.site.text(&discard);
     doomed.site.text(&run);
     assert!(!copy.try_exists("/d/lost").await.unwrap());
