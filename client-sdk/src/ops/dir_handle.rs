@@ -41,11 +41,16 @@ impl Client {
 
 impl Dir {
     pub(crate) async fn find(client: &Client, path: &Checked, follow: bool) -> Result<Self> {
+        Ok(Self::find_with_metadata(client, path, follow).await?.0)
+    }
+
+    pub(crate) async fn find_with_metadata(client: &Client, path: &Checked, follow: bool) -> Result<(Self, Metadata)> {
         let (found, lasting) = client.stat_with_path(path, follow).await?;
         if !found.is_dir() {
             return Err(Error::posix(Errno::ENOTDIR).at(path.original()));
         }
-        Ok(Self { client: client.clone(), path: lasting, ino: found.ino(), was_unfilled: found.as_proto().is_unfilled })
+        let was_unfilled = found.as_proto().is_unfilled;
+        Ok((Self { client: client.clone(), path: lasting, ino: found.ino(), was_unfilled }, found))
     }
 
     #[doc(hidden)]

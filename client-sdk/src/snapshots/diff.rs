@@ -14,7 +14,7 @@ use pando_proto::snapshots::top_of;
 use pando_proto::{Errno, Ino, Reason, mds};
 use pando_rpc::ParallelWalk;
 
-use crate::path::by_ino;
+use crate::path::{self, by_ino};
 use crate::{Client, Dir, DirEntry, Error, FileKind, Metadata, ReadDir, ReadDirOptions, Result};
 
 /// Directories that are compared at the same time.
@@ -24,6 +24,8 @@ const PIECE_BYTES: u64 = 1 << 20;
 
 /// The differences, and an error for each directory that could not be read.
 type Outcome = (Vec<Difference>, Vec<Error>);
+/// The top directory of a tree, with its attributes.
+type Top = (Dir, Metadata);
 
 /// The way in which a path differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -316,8 +318,8 @@ impl Client {
         old: impl AsRef<Path>,
         new: impl AsRef<Path>,
     ) -> Result<(Vec<Difference>, Vec<Error>)> {
-        let old = self.open_dir(old).await?;
-        let new = self.open_dir(new).await?;
+        let old = Dir::find_with_metadata(self, &path::check(old.as_ref())?, true).await?;
+        let new = Dir::find_with_metadata(self, &path::check(new.as_ref())?, true).await?;
         match self.compare_with_present(&old, &new).await {
             Some(outcome) => Ok(outcome),
             None => compare_trees(old, new).await,
@@ -325,7 +327,7 @@ impl Client {
     }
 
     /// Compares with a temporary snapshot instead of the living directory `new`. Returns `None` if that is not possible.
-    async fn compare_with_present(&self, old: &Dir, new: &Dir) -> Option<Outcome> {
+    async fn compare_with_present(&self, earlier @ (old, _): &Top, (new, _): &Top) -> Option<Outcome> {
         let place = old.checked().target();
         let (_, path) = place.in_snapshot()?;
         let subtree = old.checked().start();
@@ -338,16 +340,15 @@ impl Client {
         }
         let compare = |number| async move {
             let present = new.checked().replaced_by(top_of(Ino(place.base), number).join(path), subtree);
-            compare_trees(old.clone(), Dir::find(self, &present, false).await?).await
+            compare_trees(earlier.clone(), Dir::find_with_metadata(self, &present, false).await?).await
         };
         self.with_hidden_snapshot(&root, compare).await.ok()
     }
 }
 
-async fn compare_trees(old: Dir, new: Dir) -> Result<Outcome> {
+async fn compare_trees((old, before): Top, (new, after): Top) -> Result<Outcome> {
     let changes = new.changes_against(&old, Vec::new()).await?;
-    let client = new.client();
-    let attributes = [client.stat(old.checked(), false).await?, client.stat(new.checked(), false).await?];
+    let attributes = [before, after];
     let dirs = [Some(old), Some(new)];
     let (outcome, has_moved_link) =
         walk(Pair::new(PathBuf::new(), dirs.clone(), Some(attributes.clone()), &changes)).await?;
