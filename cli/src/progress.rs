@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::io::IsTerminal as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 
@@ -40,6 +40,7 @@ pub struct Progress {
     done: Arc<Count>,
     /// The files that were found so far.
     found: Arc<Count>,
+    began: Instant,
 }
 
 impl Progress {
@@ -48,7 +49,7 @@ impl Progress {
         let (done, found) = (Arc::new(Count::default()), Arc::new(Count::default()));
         let is_shown = !quiet && std::io::stderr().is_terminal();
         let bar = if is_shown { bar(&done, &found) } else { ProgressBar::hidden() };
-        Self { bar, done, found }
+        Self { bar, done, found, began: Instant::now() }
     }
 
     /// Returns whether somebody sees the bar. Otherwise the command need not look for the number of files.
@@ -81,10 +82,10 @@ impl Progress {
 
     /// Returns the text of the bar, for a log.
     pub fn line(&self) -> String {
-        counts_text(self.done.get(), self.found.get(), self.bar.elapsed())
+        counts_text(self.done.get(), self.found.get(), self.began.elapsed())
     }
 
-    /// Prints something above the bar.
+    /// Prints something above the bar. The bar is locked meanwhile, so `print` may only read the counts.
     pub fn print(&self, print: impl FnOnce()) {
         self.bar.suspend(print);
     }

@@ -71,6 +71,16 @@ fn r146_a_service_outlasts_an_outage_and_a_kill_and_its_age_shows_a_hang() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_long_round_writes_its_progress_to_a_log_and_ends() {
+    run_script(
+        r#"start_cluster; pando mkdir /home; head -c 1500K /dev/urandom >file; pando put file /home/file
+        pando mirror run /home pando://$PANDO_MONS/copy --bandwidth 100K 2>log
+        grep 'sent . of 1 files' log; pando cat /copy/file | cmp - file"#,
+    );
+}
+
+#[test]
 fn a_wrong_target_is_refused_and_nothing_changes() {
     run_script(
         r#"start_cluster; pando mkdir -p /home/ann /other; pando ln -s /home/ann /way; pando snapshot create /other v1
