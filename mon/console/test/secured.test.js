@@ -39,7 +39,6 @@ before(async () => {
   await box.run("mkdir mount; echo x | pando put - /private-name");
   await box.run("pando mkdir /private-dir; pando quota set / --bytes 1G --files 1M; pando trash on /");
   await box.run("pando snapshot schedule / --every 1h --keep 1d");
-  await box.run("pando mkdir /from; pando mirror run /from pando://127.0.0.1/to --to-credential $PANDO_CREDENTIAL");
   box.start("secured-mount", `pando mount -o credential=${credential("ci")},http=${MOUNT},http_cert=web.pem / mount`);
   await eventually(() => box.run("mountpoint mount"));
   await box.run("head -c 1M /dev/zero >mount/large; sync mount/large; pando cat /large >/dev/null; pando scrub start");
@@ -70,7 +69,6 @@ test("only an administrator descends into the usage, and each visitor sees the u
   const tab = await Tab.open(browser, await consoleOf("screen"));
   await tab.go("Storage");
   await tab.shows("Usage", /Only an administrator/);
-  await tab.shows("Mirrors", /\/from ?\w{16} ?source ?\d+ \w+ old .*\/to ?\w{16} ?target ?\d+ \w+ old/);
   await tab.go("Members");
   await tab.shows("Users", /ci ?client \/ ?read and write 1 \d+ \w+ 20\d\d in \d+ days .*screen ?viewer no files 0/);
   await tab.screenshot("Members-secured");
@@ -155,6 +153,15 @@ test("metrics need the certificate of a viewer", async () => {
   assert.equal(await status(`https://${MOUNT}/metrics`), 401);
   await assert.rejects(curl(`--cert web.pem ${URL}metrics`));
   await assert.rejects(box.run("mkdir open; pando mount -o http=0.0.0.0:7191 / open"), /need TLS/);
+});
+
+test("a viewer sees both ends of a mirror", async () => {
+  await box.run("pando mkdir /from; pando mirror run /from pando://127.0.0.1/to --to-credential $PANDO_CREDENTIAL");
+  const tab = await Tab.open(browser, await consoleOf("prometheus"));
+  await tab.go("Storage");
+  await tab.shows("Mirrors", /\/from ?\w{16} ?source ?\d+ \w+ old/);
+  await tab.shows("Mirrors", /\/to ?\w{16} ?target ?\d+ \w+ old/);
+  await tab.close();
 });
 
 test("promtool accepts the metrics and the rules, and the manual has each of them", async () => {
