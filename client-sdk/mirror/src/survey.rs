@@ -24,11 +24,11 @@ const MAX_INCOMPLETE_FILES: usize = 100_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Expected {
     Nothing,
-    /// Those of an interrupted round. A file that was made and last changed within these times is from that round.
+    /// The changes of an interrupted round. A file that was made and last changed within these times is from it.
     Interrupted(RangeInclusive<i64>),
     /// Any changes, because a snapshot keeps them.
     Anything,
-    /// Those of a whole round.
+    /// The changes of a whole round.
     Finished,
 }
 
