@@ -75,7 +75,8 @@ impl ClientBuilder {
     /// Sets the user on whose behalf calls are made. The default is root. The cluster checks permission bits
     /// against it. If the credential may not act as this user, the client uses the one that the cluster names.
     pub fn user(mut self, uid: u32, gid: u32, groups: impl IntoIterator<Item = u32>) -> Self {
-        self.caller = Caller { uid, gid, groups: groups.into_iter().collect(), is_privileged: false };
+        self.caller =
+            Caller { uid, gid, groups: groups.into_iter().collect(), is_privileged: false, follows_no_symlink: false };
         self
     }
 
@@ -208,6 +209,24 @@ impl ClientBuilder {
     pub async fn connect_reconnecting(self) -> Result<ReconnectingClient> {
         Ok(ReconnectingClient::new(self.clone().connect().await?, self))
     }
+}
+
+/// Reads `UID:GID[,GID...]`. The error is the cure.
+#[doc(hidden)]
+pub fn parse_posix_user(text: &str) -> Result<Caller, String> {
+    let parse = || {
+        let (uid, groups) = text.split_once(':')?;
+        let mut groups = groups.split(',').map(|group| group.trim().parse().ok());
+        let gid = groups.next()??;
+        Some(Caller {
+            uid: uid.trim().parse().ok()?,
+            gid,
+            groups: groups.collect::<Option<_>>()?,
+            is_privileged: false,
+            follows_no_symlink: false,
+        })
+    };
+    parse().ok_or_else(|| "use numbers, as in 1000:1000 or 1000:1000,27; `id NAME` prints them".to_owned())
 }
 
 /// Addresses of mons: one address, several separated by commas, or a list.

@@ -89,7 +89,21 @@ impl Client {
 
     /// Returns a client for the same session on behalf of another user.
     pub fn as_user(&self, uid: u32, gid: u32, groups: impl IntoIterator<Item = u32>) -> Self {
-        self.with_caller(Caller { uid, gid, groups: groups.into_iter().collect(), is_privileged: false })
+        self.with_caller(Caller {
+            uid,
+            gid,
+            groups: groups.into_iter().collect(),
+            is_privileged: false,
+            ..*self.caller
+        })
+    }
+
+    /// Returns a client whose calls fail with ELOOP where a path would follow a symlink. It shares the session.
+    ///
+    /// Errors: EOPNOTSUPP if a daemon is too old.
+    pub fn refusing_symlinks(&self) -> Result<Self> {
+        self.require(Feature::Puts)?;
+        Ok(self.with_caller(Caller { follows_no_symlink: true, ..Caller::clone(&self.caller) }))
     }
 
     pub(crate) fn with_caller(&self, caller: Caller) -> Self {

@@ -57,7 +57,7 @@ mod sync_future;
 mod trash;
 mod types;
 
-pub use builder::ClientBuilder;
+pub use builder::{ClientBuilder, parse_posix_user};
 pub use cache::{
     Cache, CacheContents, CacheOptions, CachedFile, Coverage, Covered, Inode, Loan, OuterCache, SnapshotCache,
     SnapshotFile,
@@ -68,10 +68,10 @@ pub use client::Client;
 pub use error::{Error, Result};
 pub use file::{File, OpenOptions};
 pub use ops::{
-    AttributeChanges, Dir, FilePart, FileSource, KeptSnapshot, QuotaChange, QuotaUsage, ReadDir, ReadDirOptions,
-    SnapshotUsage, Usage, Visitor, WalkEntry,
+    AttributeChanges, Dir, FilePart, FileSource, KeptSnapshot, PutOptions, QuotaChange, QuotaUsage, ReadDir,
+    ReadDirOptions, SnapshotUsage, Usage, Visitor, WalkEntry,
 };
-pub use pando_proto::mds::{Caller, FileLock, LockKind};
+pub use pando_proto::mds::{Caller, Condition, Digest, FileLock, LockKind};
 pub use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
 pub use reconnect::{ReconnectingCache, ReconnectingClient};
 pub use replace::{ReplaceOptions, Replacement, StagedFile};

@@ -122,6 +122,14 @@ impl Metadata {
     pub fn version(&self) -> u64 {
         self.attr.version
     }
+    /// The digest of a [`put`](crate::Client::put), unless the content has changed since.
+    pub fn digest(&self) -> Option<mds::Digest> {
+        self.as_proto().digest
+    }
+    /// A value for [`Condition::tagged`](crate::Condition::tagged). It changes with each change of the content.
+    pub fn tag(&self) -> mds::Digest {
+        self.as_proto().tag()
+    }
     /// Time of the last recorded read of the content.
     pub fn accessed(&self) -> SystemTime {
         from_nanos(self.attr.atime)

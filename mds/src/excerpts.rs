@@ -52,6 +52,8 @@ async fn fetch_round(
     let calls = scans.iter().map(|it| records.scan(it.shard, it.start.clone(), it.end.clone(), it.limit));
     let (values, pages) =
         try_join(getting, stream::iter(calls).buffered(PARALLEL_PAGES).try_collect::<Vec<_>>()).await?;
+    let count = values.len() + pages.iter().map(|(page, _)| page.len()).sum::<usize>();
+    tracing::debug!(count, "fetched records");
     for (key, value) in keys.into_iter().zip(values) {
         excerpt.add_value(key, value);
     }

@@ -222,7 +222,7 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
         Op::Open(open) if open.flags & OpenFlag::Write as u32 != 0 => Right::Write,
         Op::Access(access) if access.mask & W_OK != 0 => Right::Write,
         Op::ChangeSnapshot(_) | Op::CloneTree(_) | Op::ChangeClone(_) => Right::Write,
-        Op::Lend(_) | Op::Borrow(_) | Op::Unshare(_) => Right::Write,
+        Op::Lend(_) | Op::Borrow(_) | Op::Unshare(_) | Op::PutFile(_) => Right::Write,
         Op::Close(_) | Op::Write(_) | Op::WriteFile(_) | Op::GrantSize(_) | Op::ReportSize(_) => Right::Write,
         Op::Stat(_)
         | Op::Access(_)

@@ -115,7 +115,9 @@ impl Trace {
             Some(Reply::Read(reply)) => trace.work.read_bytes = length(&reply.data),
             Some(Reply::Readdir(page)) => trace.work.read_bytes = page.entries.iter().map(|it| length(&it.body)).sum(),
             Some(Reply::Write(reply)) if !reply.written => {}
-            Some(Reply::Write(_) | Reply::WriteFile(_)) => trace.work.written_bytes = operation.data_bytes() as u64,
+            Some(Reply::Write(_) | Reply::WriteFile(_) | Reply::PutFile(_)) => {
+                trace.work.written_bytes = operation.data_bytes() as u64
+            }
             _ => {}
         }
         trace

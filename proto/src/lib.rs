@@ -13,6 +13,7 @@ pub mod access;
 pub mod acl;
 pub mod activity;
 mod codec;
+mod digest;
 pub mod error;
 pub mod generation;
 mod holds;

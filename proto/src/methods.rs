@@ -161,6 +161,7 @@ const RULES: &[Rule] = &[
             "Link",
             "Symlink",
             "Mknod",
+            "PutFile",
             "Readlink",
             "Readdir",
             "GetXattr",

@@ -98,6 +98,7 @@ operations! { |r|
     Close: "close", Close, Inode, [];
     ReadFile: "read_file", Read, Inode, [target] by caller;
     WriteFile: "write_file", Write(r.data.len()), by_flags(r.flags), [target] by caller;
+    PutFile: "put_file", Write(r.data_bytes()), Name, [target] by caller;
     Read: "read", Read, Inode, [];
     Write: "write", Write(r.data.len()), Inode, [];
     GrantSize: "grant_size", Change, Inode, [];

@@ -96,7 +96,7 @@ impl Squash {
                 }
                 Caller { is_privileged: false, ..caller }
             }
-            Self::All(user) => Caller::clone(user),
+            Self::All(user) => Caller { follows_no_symlink: caller.follows_no_symlink, ..Caller::clone(user) },
         }
     }
 
@@ -113,7 +113,9 @@ impl Squash {
 
     /// Converts from the protobuf form. An unknown mode allows only the user `nobody`.
     pub fn from_proto(proto: &mon::Squash) -> Self {
-        let only = |uid, gid, groups| Self::All(Arc::new(Caller { uid, gid, groups, is_privileged: false }));
+        let only = |uid, gid, groups| {
+            Self::All(Arc::new(Caller { uid, gid, groups, is_privileged: false, follows_no_symlink: false }))
+        };
         match SquashMode::try_from(proto.mode) {
             Ok(SquashMode::Unspecified) => Self::None,
             Ok(SquashMode::Root) => Self::Root,
@@ -203,9 +205,9 @@ mod tests {
             (uid, gid, is_privileged) in (0..3_u32, 0..3_u32, any::<bool>()),
             groups in prop::collection::vec(0..3_u32, 0..3),
         ) {
-            let caller = Caller { uid, gid, groups, is_privileged };
+            let caller = Caller { uid, gid, groups, is_privileged, follows_no_symlink: false };
             let is_root = is_privileged || uid == 0 || gid == 0 || caller.groups.contains(&0);
-            let only = Squash::All(Arc::new(Caller { uid: 1, gid: 1, groups: vec![2], is_privileged: false }));
+            let only = Squash::All(Arc::new(Caller { uid: 1, gid: 1, groups: vec![2], is_privileged: false, follows_no_symlink: false }));
             prop_assert_eq!(Squash::Root.allows(Some(&caller)), !is_root);
             prop_assert_eq!(only.allows(Some(&caller)), !is_root && uid == 1);
             for squash in [Squash::None, Squash::Root, only] {

@@ -64,26 +64,11 @@ pub struct RightArgs {
     #[arg(long, conflicts_with_all = ["as_user", "no_squash"])]
     pub root_squash: bool,
     /// Turn all callers into this user, with its group and further groups.
-    #[arg(long, value_name = "UID:GID[,GID...]", value_parser = parse_posix_user, conflicts_with = "no_squash")]
+    #[arg(long, value_name = "UID:GID[,GID...]", value_parser = pando_client::parse_posix_user, conflicts_with = "no_squash")]
     pub as_user: Option<Caller>,
     /// Undo --root-squash and --as-user.
     #[arg(long)]
     pub no_squash: bool,
-}
-
-fn parse_posix_user(text: &str) -> Result<Caller, String> {
-    let parse = || {
-        let (uid, groups) = text.split_once(':')?;
-        let mut groups = groups.split(',').map(|group| group.trim().parse().ok());
-        let gid = groups.next()??;
-        Some(Caller {
-            uid: uid.trim().parse().ok()?,
-            gid,
-            groups: groups.collect::<Option<_>>()?,
-            is_privileged: false,
-        })
-    };
-    parse().ok_or_else(|| "use numbers, as in 1000:1000 or 1000:1000,27; `id NAME` prints them".to_owned())
 }
 
 #[derive(Subcommand, Clone, Debug)]

@@ -189,8 +189,18 @@ impl Inode<'_> {
     /// Removes an entry of this directory that is not a directory.
     pub async fn remove_file(&self, name: &[u8]) -> Result<()> {
         let remover = self.remover.as_deref().cloned();
-        call!(self, Unlink, mds::UnlinkRequest { caller: self.caller(), target: self.entry(name)?, remover, within: 0 })
-            .map(drop)
+        call!(
+            self,
+            Unlink,
+            mds::UnlinkRequest {
+                caller: self.caller(),
+                target: self.entry(name)?,
+                remover,
+                within: 0,
+                condition: None
+            }
+        )
+        .map(drop)
     }
 
     /// Removes an empty directory from this directory.

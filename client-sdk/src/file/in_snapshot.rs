@@ -67,7 +67,8 @@ impl OpenFile {
         no_follow: bool,
         needs_directory: bool,
     ) -> Result<(Self, SubtreeId)> {
-        let request = ReadFileRequest { caller: client.caller(), target: Some(path.target()), no_follow };
+        let request =
+            ReadFileRequest { caller: client.caller(), target: Some(path.target()), no_follow, ..Default::default() };
         let (opened, kept) = match client.run_at(Op::ReadFile(request), path).await {
             Err(error) if error.errno() == Errno::EISDIR => {
                 let (found, lasting) = client.stat_with_path(path, !no_follow).await?;

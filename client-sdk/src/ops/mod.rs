@@ -6,6 +6,7 @@ mod fixed;
 mod inline_limit;
 mod metadata;
 mod names;
+mod put;
 mod read_dir;
 mod read_write;
 mod recursive;
@@ -17,6 +18,7 @@ mod xattr;
 
 pub use dir_handle::Dir;
 pub use metadata::AttributeChanges;
+pub use put::PutOptions;
 pub use read_dir::{ReadDir, ReadDirOptions};
 pub use read_write::{FilePart, FileSource};
 pub use snapshot_usage::{KeptSnapshot, SnapshotUsage};

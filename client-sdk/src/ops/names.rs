@@ -56,8 +56,13 @@ impl Client {
     }
 
     pub(crate) async fn unlink(&self, path: &Checked) -> Result<()> {
-        let request =
-            UnlinkRequest { caller: self.caller(), target: Some(path.target()), remover: self.remover(), within: 0 };
+        let request = UnlinkRequest {
+            caller: self.caller(),
+            target: Some(path.target()),
+            remover: self.remover(),
+            within: 0,
+            condition: None,
+        };
         call!(self, path, Unlink, request).map(|_| ())
     }
 

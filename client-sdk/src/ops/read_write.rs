@@ -15,14 +15,14 @@ use crate::client::{call, wrong_answer};
 use crate::file::{FILE_MODE, FileObjects, OpenFile, OpenOptions, PlacementSource, check_placement, stale_generation};
 use crate::path::{self, Checked};
 use crate::session::CallResult;
-use crate::{Client, Error, Metadata, Result};
+use crate::{Client, Error, File, Metadata, Result};
 
 /// Largest number of attempts of a read, if the file is truncated or moved again and again.
 const MAX_ATTEMPTS: usize = 16;
 /// Bytes of a large file that are read at a time, with parallel requests.
 const READ_STEP_BYTES: u64 = 32 << 20;
 /// Bytes that a copy reads and writes at a time.
-const COPY_STEP_BYTES: usize = 16 << 20;
+pub(super) const COPY_STEP_BYTES: usize = 16 << 20;
 
 /// Some bytes of a file, and the attributes that it had at the read.
 #[derive(Clone, Debug)]
@@ -34,6 +34,8 @@ pub struct FilePart {
     pub metadata: Metadata,
     /// The way to further parts of the same file, for [`Client::read_more`].
     pub source: FileSource,
+    /// The value for [`Client::read_range_and_xattr`]. It is empty if the file lacks the attribute.
+    pub xattr: Bytes,
 }
 
 /// A file of which a part was read. It is found again after a rename, also in another session, and holds nothing open.
@@ -58,7 +60,8 @@ struct FileAtPath<'a> {
 impl FileAtPath<'_> {
     async fn ask_rank(&self) -> Result<ReadFileResponse> {
         let Self { client, path, no_follow, .. } = *self;
-        let request = ReadFileRequest { caller: client.caller(), target: Some(path.target()), no_follow };
+        let request =
+            ReadFileRequest { caller: client.caller(), target: Some(path.target()), no_follow, ..Default::default() };
         call!(client, path, ReadFile, request)
     }
 
@@ -84,6 +87,20 @@ impl PlacementSource for FileAtPath<'_> {
             }
             check_placement(answer.placement)
         })
+    }
+}
+
+/// Copies the content of a file to an empty one, and returns its length.
+pub(super) async fn copy_bytes(source: &File, copy: &File) -> Result<u64> {
+    let mut offset = 0;
+    loop {
+        let data = source.read_at(offset, COPY_STEP_BYTES).await?;
+        if data.is_empty() {
+            return Ok(offset);
+        }
+        let length = data.len() as u64;
+        copy.write_bytes_at(offset, data).await?;
+        offset += length;
     }
 }
 
@@ -121,7 +138,20 @@ impl Client {
         path: impl AsRef<Path>,
         choose: impl Fn(u64) -> Range<u64> + Send + Sync,
     ) -> Result<FilePart> {
-        self.read_part(&path::check(path.as_ref())?, false, &choose).await
+        self.read_part(&path::check(path.as_ref())?, false, &choose, b"").await
+    }
+
+    /// Reads like [`read_range_with`](Self::read_range_with). The same request brings an extended attribute in `user.`.
+    ///
+    /// Errors: as [`read`](Self::read); EOPNOTSUPP if a daemon is too old.
+    pub async fn read_range_and_xattr(
+        &self,
+        path: impl AsRef<Path>,
+        choose: impl Fn(u64) -> Range<u64> + Send + Sync,
+        xattr: &[u8],
+    ) -> Result<FilePart> {
+        self.require(pando_cluster_map::Feature::Puts)?;
+        self.read_part(&path::check(path.as_ref())?, false, &choose, xattr).await
     }
 
     /// Reads a further range of a file, whatever name it has now. For a file in objects, appends and changes in place
@@ -130,7 +160,7 @@ impl Client {
     /// Errors: as [`read`](Self::read); ESTALE if the file is gone, was emptied, or was inline and has changed.
     pub async fn read_more(&self, source: &FileSource, range: Range<u64>) -> Result<FilePart> {
         let stale = || Error::posix(Errno::ESTALE).at(source.path.original());
-        match self.read_part(&source.path, false, &|_| range.clone()).await {
+        match self.read_part(&source.path, false, &|_| range.clone(), b"").await {
             Ok(part) if part.source.inline_version != source.inline_version => Err(stale()),
             Err(error) if error.errno() == Errno::ENOENT => Err(stale()),
             outcome => outcome,
@@ -138,7 +168,7 @@ impl Client {
     }
 
     pub(crate) async fn read_file(&self, path: &Checked, no_follow: bool) -> Result<Bytes> {
-        Ok(self.read_part(path, no_follow, &|size| 0..size).await?.data)
+        Ok(self.read_part(path, no_follow, &|size| 0..size, b"").await?.data)
     }
 
     async fn read_part(
@@ -146,6 +176,7 @@ impl Client {
         path: &Checked,
         no_follow: bool,
         choose: &(dyn Fn(u64) -> Range<u64> + Sync),
+        xattr: &[u8],
     ) -> Result<FilePart> {
         let within = |size: u64| {
             let Range { start, end } = choose(size);
@@ -153,7 +184,13 @@ impl Client {
         };
         let mut attempt = 0;
         loop {
-            let request = ReadFileRequest { caller: self.caller(), target: Some(path.target()), no_follow };
+            let request = ReadFileRequest {
+                caller: self.caller(),
+                target: Some(path.target()),
+                no_follow,
+                xattr: Bytes::copy_from_slice(xattr),
+                without_body: false,
+            };
             let CallResult { answer, subtree, .. } = self.run_at(Op::ReadFile(request), path).await?;
             let Answer::ReadFile(answer) = answer else { return Err(wrong_answer(path.original())) };
             let metadata = Metadata::from_proto(answer.attr)?;
@@ -165,7 +202,12 @@ impl Client {
             };
             if let Some(body) = answer.body {
                 let range = within(body.len() as u64);
-                return Ok(FilePart { data: body.slice(range.start as usize..range.end as usize), metadata, source });
+                return Ok(FilePart {
+                    data: body.slice(range.start as usize..range.end as usize),
+                    metadata,
+                    source,
+                    xattr: answer.xattr,
+                });
             }
             let placement = check_placement(answer.placement).map_err(|error| error.at(path.original()))?;
             let file = FileAtPath {
@@ -181,7 +223,7 @@ impl Client {
                 // The file was truncated, moved or removed after the answer. The next answer says which.
                 Err(error) if error.reason() == Reason::StaleGeneration && attempt < MAX_ATTEMPTS => attempt += 1,
                 Err(error) => return Err(error.at(path.original())),
-                Ok(data) => return Ok(FilePart { data, metadata, source }),
+                Ok(data) => return Ok(FilePart { data, metadata, source, xattr: answer.xattr }),
             }
         }
     }
@@ -216,20 +258,11 @@ impl Client {
         if !copy.metadata().await?.is_empty() {
             copy.set_len(0).await?;
         }
-        let mut offset = 0;
-        loop {
-            let data = source.read_at(offset, COPY_STEP_BYTES).await?;
-            if data.is_empty() {
-                break;
-            }
-            let length = data.len() as u64;
-            copy.write_bytes_at(offset, data).await?;
-            offset += length;
-        }
+        let length = copy_bytes(&source, &copy).await?;
         copy.set_permissions(found.mode()).await?;
         source.close().await?;
         copy.close().await?;
-        Ok(offset)
+        Ok(length)
     }
 
     /// Reads in steps. Each has a deadline of its own, so that a file of any size can be read.

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use pando_proto::{Errno, Reason};
 
-pub(crate) use self::temporary::Temporaries;
-use self::temporary::Temporary;
+pub(crate) use self::temporary::{Temporaries, Temporary};
 use crate::file::FILE_MODE;
 use crate::{Client, Error, File, Metadata, OpenOptions, Result, path};
 
@@ -305,7 +304,7 @@ async fn give_owner(file: &mut File, before: &Metadata) -> Result<()> {
     given.and(file.set_permissions(before.mode()).await)
 }
 
-fn directory_of(path: &Path) -> &Path {
+pub(crate) fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("/"))
 }
 

@@ -44,7 +44,7 @@ struct State {
 
 /// The name of a temporary file. A drop removes the file in the background, unless it was renamed or removed.
 #[derive(Debug)]
-pub(super) struct Temporary {
+pub(crate) struct Temporary {
     pub client: Client,
     pub path: PathBuf,
 }
@@ -101,7 +101,7 @@ impl Client {
     }
 
     /// Removes the temporary files that ended sessions have left in a directory, as far as the user may.
-    pub(super) async fn sweep_temporaries(&self, dir: &Path) -> Result<()> {
+    pub(crate) async fn sweep_temporaries(&self, dir: &Path) -> Result<()> {
         if !self.session().temporaries.begin_sweep(dir) {
             return Ok(());
         }

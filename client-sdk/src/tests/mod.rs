@@ -39,6 +39,7 @@ fn correct(seen: &Seen) -> Answer {
             body: Some(request.target.clone().unwrap().path),
             in_snapshot: None,
             content: None,
+            ..Default::default()
         }),
         Op::Stat(_) => Answer::Stat(StatResponse { attr: Some(attr()), placement: None, in_snapshot: None }),
         Op::Open(_) => Answer::Open(OpenResponse {
@@ -206,6 +207,7 @@ async fn invalid_answers_are_errors() {
                 body: None,
                 in_snapshot: None,
                 content: None,
+                ..Default::default()
             };
             vec![Act::Answer(Answer::ReadFile(answer))]
         }
@@ -218,6 +220,7 @@ async fn invalid_answers_are_errors() {
                 body: None,
                 in_snapshot: None,
                 content: None,
+                ..Default::default()
             };
             vec![Act::Answer(Answer::ReadFile(answer))]
         }

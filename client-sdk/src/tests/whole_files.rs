@@ -20,9 +20,14 @@ fn answer(seen: &Seen, cuts: u64, granted: bool) -> Answer {
     let (attr, placement) = state(cuts, 10);
     match op(seen) {
         Op::Open(_) => Answer::Open(OpenResponse { attr, placement, granted, ..OpenResponse::default() }),
-        Op::ReadFile(_) => {
-            Answer::ReadFile(ReadFileResponse { attr, placement, body: None, in_snapshot: None, content: None })
-        }
+        Op::ReadFile(_) => Answer::ReadFile(ReadFileResponse {
+            attr,
+            placement,
+            body: None,
+            in_snapshot: None,
+            content: None,
+            ..Default::default()
+        }),
         Op::GrantSize(_) => Answer::GrantSize(GrantSizeResponse { attr: None, placement }),
         Op::ReportSize(_) => Answer::ReportSize(ReportSizeResponse { attr, placement }),
         _ => correct(seen),

@@ -78,6 +78,7 @@ impl Namespace {
         let Ok(reply) = &done.result else { return };
         let (attr, size_hint) = match (&reply.result, op) {
             (Some(Reply::WriteFile(reply)), _) => (reply.attr, 0),
+            (Some(Reply::PutFile(reply)), _) => (reply.attr, 0),
             (Some(Reply::ReadFile(reply)), _) => (reply.attr, 0),
             (Some(Reply::Open(reply)), Some(Op::Open(request))) => (reply.attr, request.size_hint),
             _ => return,

@@ -119,8 +119,11 @@ pub(crate) fn touch(inode: &mut Inode, now: i64) {
     inode.version += 1;
 }
 
-/// Marks a change of its content.
+/// Marks a change of its content. The digest of a directory does not stand for its entries (R148).
 pub(crate) fn touch_content(inode: &mut Inode, now: i64) {
+    if !is_dir(inode) {
+        inode.digest = None;
+    }
     inode.mtime = now;
     touch(inode, now);
 }
@@ -148,6 +151,7 @@ pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
         is_shared: inode.origin.is_some(),
         lasting_ino: 0,
         origin_id: 0,
+        digest: inode.digest.as_deref().copied(),
     }
 }
 
@@ -287,6 +291,7 @@ pub(crate) fn cost(inode: &Inode) -> usize {
         + inode.clone_state.as_deref().map_or(0, |state| size_of_val(state) + 4 * ALLOCATION + state.encoded_len())
         + inode.replaced.as_deref().map_or(0, |it| 2 * ALLOCATION + it.next.as_deref().map_or(0, cost))
         + heap(&inode.name)
+        + inode.digest.as_deref().map_or(0, |digest| size_of_val(digest) + ALLOCATION)
         + inode.lost_parts.as_deref().map_or(0, |parts| size_of_val(parts) + ALLOCATION)
         + inode.object_history.as_deref().map_or(0, |it| size_of_val(it) + size_of_val(&it.holes[..]) + 2 * ALLOCATION)
         + heap(&inode.link_target)

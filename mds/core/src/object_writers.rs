@@ -124,8 +124,10 @@ pub(crate) fn mark_written_file(view: &mut View<'_>, op: Option<&Op>) -> OpResul
     if !matches!(op, Some(Op::Open(_))) && !view.ns.handles.has_writer(ino) {
         return Ok(());
     }
-    let Some(inode) = view.try_inode(ino)?.filter(|inode| !inode.is_being_written) else { return Ok(()) };
-    let mut marked = Inode { is_being_written: true, ..(*inode).clone() };
+    // R148: a marked file has a digest only until the handle that has put it is closed. A further writer ends it.
+    let is_due = |inode: &Inode| !inode.is_being_written || inode.digest.is_some() && matches!(op, Some(Op::Open(_)));
+    let Some(inode) = view.try_inode(ino)?.filter(|inode| is_due(inode)) else { return Ok(()) };
+    let mut marked = Inode { is_being_written: true, digest: None, ..(*inode).clone() };
     if !view.has_staged(ino) {
         view.ns.last_run.only_marks = true;
         marked.version += 1;

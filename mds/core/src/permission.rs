@@ -18,16 +18,20 @@ pub(crate) struct Credentials<'a> {
     groups: &'a [u32],
     /// The kernel of the client has allowed the operation (R62).
     is_privileged: bool,
+    pub follows_no_symlink: bool,
 }
 
 impl<'a> Credentials<'a> {
     /// Absent means root.
     pub fn new(caller: Option<&'a Caller>) -> Self {
-        caller.map_or(Self { uid: 0, gid: 0, groups: &[], is_privileged: false }, |caller| Self {
-            uid: caller.uid,
-            gid: caller.gid,
-            groups: &caller.groups,
-            is_privileged: caller.is_privileged,
+        caller.map_or(Self { uid: 0, gid: 0, groups: &[], is_privileged: false, follows_no_symlink: false }, |caller| {
+            Self {
+                uid: caller.uid,
+                gid: caller.gid,
+                groups: &caller.groups,
+                is_privileged: caller.is_privileged,
+                follows_no_symlink: caller.follows_no_symlink,
+            }
         })
     }
 

@@ -180,7 +180,7 @@ fn walk_to(
         match found {
             Some(dentry) if dentry.kind == FileKind::Symlink && follows => {
                 links += 1;
-                if links > MAX_SYMLINKS {
+                if links > MAX_SYMLINKS || who.follows_no_symlink {
                     return Err(Errno::ELOOP.into());
                 }
                 // The text of the symlink goes before the rest of the path.

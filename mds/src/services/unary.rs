@@ -233,7 +233,7 @@ macro_rules! namespace_service {
                     &self,
                     request: Request<mds::$request>,
                 ) -> Result<Response<mds::$response>, Status> {
-                    match self.calls_of(&request).call(Op::$op(request.into_inner())).await? {
+                    match self.calls_of(&request).call(Op::$op(request.into_inner().into())).await? {
                         Outcome::$op(response) => Ok(Response::new(response)),
                         _ => Err(mismatch().to_tonic()),
                     }
@@ -275,6 +275,7 @@ namespace_service! {
     rename, Rename, RenameRequest, RenameResponse;
     link, Link, LinkRequest, LinkResponse;
     symlink, Symlink, SymlinkRequest, SymlinkResponse;
+    put_file, PutFile, PutFileRequest, PutFileResponse;
     mknod, Mknod, MknodRequest, MknodResponse;
     readlink, Readlink, ReadlinkRequest, ReadlinkResponse;
     readdir, Readdir, ReaddirRequest, ReaddirResponse;

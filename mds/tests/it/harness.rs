@@ -389,7 +389,7 @@ pub fn create_new(path: &str) -> Op {
 }
 
 pub fn read_file(path: &str) -> Op {
-    Op::ReadFile(mds::ReadFileRequest { caller: root(), target: at(path), no_follow: false })
+    Op::ReadFile(mds::ReadFileRequest { caller: root(), target: at(path), no_follow: false, ..Default::default() })
 }
 
 pub fn stat(path: &str) -> Op {
@@ -401,7 +401,7 @@ pub fn mkdir(path: &str) -> Op {
 }
 
 pub fn unlink(path: &str) -> Op {
-    Op::Unlink(mds::UnlinkRequest { caller: root(), target: at(path), remover: None, within: 0 })
+    Op::Unlink(mds::UnlinkRequest { caller: root(), target: at(path), remover: None, within: 0, condition: None })
 }
 
 pub fn rmdir(path: &str) -> Op {

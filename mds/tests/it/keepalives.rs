@@ -216,7 +216,13 @@ fn r19_handles_are_kept_for_a_session_without_a_request_table() {
         client.call(unlink("out")).await.unwrap();
         to_child(
             &mut client,
-            Op::Unlink(UnlinkRequest { caller: root(), target: inside(dir), remover: None, within: 0 }),
+            Op::Unlink(UnlinkRequest {
+                caller: root(),
+                target: inside(dir),
+                remover: None,
+                within: 0,
+                condition: None,
+            }),
         )
         .await
         .unwrap();

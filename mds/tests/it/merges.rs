@@ -84,7 +84,12 @@ pub async fn two_subtrees(rank: &TestRank, client: &mut Client) -> (Ino, Ino) {
     }
     rank.change_map(|map| split(map, inos[0]));
     let read = |target| {
-        mds::operation::Op::ReadFile(mds::ReadFileRequest { caller: root(), target: Some(target), no_follow: false })
+        mds::operation::Op::ReadFile(mds::ReadFileRequest {
+            caller: root(),
+            target: Some(target),
+            no_follow: false,
+            ..Default::default()
+        })
     };
     call_child(rank, client, inos[0], read).await;
     assert_eq!(body_of(client.call(read_file("out")).await.unwrap()).unwrap(), "outside");
@@ -214,6 +219,7 @@ fn r11_a_merge_refused_after_an_unanswered_attempt_never_happens() {
                 caller: root(),
                 target: Some(target),
                 no_follow: false,
+                ..Default::default()
             })
         };
         call_child(&rank, &mut client, dir, read).await;

@@ -111,6 +111,7 @@ fn r11_an_attempt_that_arrives_before_the_epoch_ends_splits() {
                 caller: root(),
                 target: Some(target),
                 no_follow: false,
+                ..Default::default()
             })
         };
         call_child(&rank, &mut client, dir, read).await;

@@ -86,6 +86,8 @@ pub enum Feature {
     Compression,
     /// Ranks list the changes between two snapshots, chosen names, and the details of entries (R145).
     ChangeLists,
+    /// Ranks put new files, keep digests, check conditions, and can refuse all symlinks (R148).
+    Puts,
 }
 
 impl Feature {
@@ -130,7 +132,8 @@ impl Feature {
             | Self::ContentIds
             | Self::Holds
             | Self::Compression
-            | Self::ChangeLists => 3,
+            | Self::ChangeLists
+            | Self::Puts => 3,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The calls of a [`Dir`] for comparisons and for the mirror. They are internal to Pando.
+//! The calls of a [`Dir`] for comparisons, the mirror and the S3 gateway. They are internal to Pando.
 
 use pando_cluster_map::Feature;
 use pando_mds_core::snapshots::Changes;
@@ -18,6 +18,18 @@ const DEADLINES_FOR_CHANGES: u32 = 5;
 
 #[doc(hidden)]
 impl Dir {
+    /// Returns the place of an absolute path, without a request.
+    pub fn at(client: &crate::Client, path: &std::path::Path) -> Result<Self> {
+        Ok(Self { client: client.clone(), path: crate::path::check(path)?, ino: SHOWN_BIT, was_unfilled: false })
+    }
+
+    /// Opens the file at this place to read. A symlink is not followed.
+    pub async fn open_file(&self) -> Result<File> {
+        let mut options = OpenOptions::new();
+        options.read(true).no_follow(true);
+        Ok(File::new(OpenFile::open(&self.client, &self.path, &options).await?, false))
+    }
+
     /// Returns the place of a relative path, without a request. An empty path leads to the directory itself.
     #[must_use]
     pub fn below(&self, path: &[u8]) -> Self {

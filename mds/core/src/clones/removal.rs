@@ -131,7 +131,16 @@ impl Removal {
         let at = |base: u64, name: &Bytes| Some(Target { base, path: name.clone() });
         let rmdir = |target, ino, within| {
             let caller = caller.clone();
-            Op::Rmdir(RmdirRequest { caller, target, discards_unfilled: true, remover: None, ino, ended_clone, within })
+            Op::Rmdir(RmdirRequest {
+                caller,
+                target,
+                discards_unfilled: true,
+                remover: None,
+                ino,
+                ended_clone,
+                within,
+                condition: None,
+            })
         };
         let target = at(dir.ino, &Bytes::new());
         let op = match &dir.step {
@@ -159,7 +168,13 @@ impl Removal {
             Step::RemoveEntries(entries) => {
                 let remove = |entry: &DirEntry| match (entry.kind(), at(dir.ino, &entry.name)) {
                     (FileKind::Directory, target) => rmdir(target, entry.ino, within),
-                    (_, target) => Op::Unlink(UnlinkRequest { caller: caller.clone(), target, remover: None, within }),
+                    (_, target) => Op::Unlink(UnlinkRequest {
+                        caller: caller.clone(),
+                        target,
+                        remover: None,
+                        within,
+                        condition: None,
+                    }),
                 };
                 return Some((dir.subtree, entries.iter().map(remove).collect()));
             }

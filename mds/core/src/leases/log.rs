@@ -42,6 +42,7 @@ impl Namespace {
         let mut reply = StatResponse::default();
         let step = match &entry.action {
             Some(action) if !entry.later_changes.is_empty() => run_merged(&mut view, action, &entry.later_changes),
+            Some(Action::Operation(Operation { op: Some(Op::PutFile(_)) })) => Err(invalid("a log cannot put files")),
             Some(Action::Operation(operation)) if !operation.opens_handles() => {
                 drop(view);
                 return self.apply(operation, ctx);
@@ -168,7 +169,8 @@ fn report_objects(view: &mut View<'_>, request: &ObjectsWritten) -> OpResult<()>
     let is_known = (2..=2 * MAX_WRITTEN_RANGES).contains(&request.ranges.len());
     let ranges = ranges_in(if is_known { &request.ranges } else { &[0, u64::MAX] });
     data::set_size_and_holes(&mut inode, before.0.max(request.size), request.written, ranges);
-    if request.raises_version || before != (inode.size, inode.hole_bytes, inode.object_history.clone()) {
+    let had_digest = inode.digest.take().is_some();
+    if request.raises_version || had_digest || before != (inode.size, inode.hole_bytes, inode.object_history.clone()) {
         inode.version += 1;
         view.put_inode(ino, Arc::new(inode));
     }

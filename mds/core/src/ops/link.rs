@@ -13,7 +13,7 @@ use crate::inode::{Dentry, Inode, attr, is_dir, kind_of, touch, touch_content};
 use crate::interrupt::OpResult;
 use crate::permission::{Credentials, EXECUTE, WRITE};
 use crate::records::Key;
-use crate::resolve::{Pair, entry, find, resolve_pair};
+use crate::resolve::{Entry, Pair, entry, find, resolve_pair};
 use crate::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, request: &LinkRequest) -> OpResult<LinkResponse> {
@@ -33,12 +33,26 @@ pub(crate) fn run(view: &mut View<'_>, request: &LinkRequest) -> OpResult<LinkRe
     if entry.found.is_some() {
         return Err(Errno::EEXIST.into());
     }
-    if entry.slash || entry.dir_inode.dead || inode.nlink == 0 && !may_get_first_name(view, who, ino, &inode) {
+    let linked = add_name(view, who, &entry, ino, &inode)?;
+    let attr = attr(ino, &linked);
+    view.put_inode(ino, Arc::new(linked));
+    Ok(LinkResponse { attr: Some(attr) })
+}
+
+/// Stages a free name for an inode of this subtree. Returns the changed inode, which the caller stages.
+pub(super) fn add_name(
+    view: &mut View<'_>,
+    who: Credentials<'_>,
+    entry: &Entry,
+    ino: Ino,
+    inode: &Inode,
+) -> OpResult<Inode> {
+    if entry.slash || entry.dir_inode.dead || inode.nlink == 0 && !may_get_first_name(view, who, ino, inode) {
         return Err(Errno::ENOENT.into());
     }
     view.check_living(entry.dir)?;
     who.check(&entry.dir_inode, WRITE | EXECUTE)?;
-    if is_dir(&inode) {
+    if is_dir(inode) {
         return Err(Errno::EPERM.into());
     }
     if inode.nlink >= view.ns.config.max_links {
@@ -50,21 +64,19 @@ pub(crate) fn run(view: &mut View<'_>, request: &LinkRequest) -> OpResult<LinkRe
         check_writable(view, ino)?;
         view.put_record(Key::Orphan(ino), None);
         view.change_handle(HandleChange::Named(ino));
-        with_first_name(&inode, entry.dir, &entry.name)
+        with_first_name(inode, entry.dir, &entry.name)
     } else {
         // Each name except the primary one has a back link.
         view.put_link(ino, entry.dir, &entry.name, true);
-        Inode { nlink: inode.nlink + 1, ..(*inode).clone() }
+        Inode { nlink: inode.nlink + 1, ..inode.clone() }
     };
     touch(&mut linked, now);
-    view.put_name(entry.dir, &entry.name, Some(Dentry::new(ino, kind_of(&inode))));
+    view.put_name(entry.dir, &entry.name, Some(Dentry::new(ino, kind_of(inode))));
     let mut dir = (*entry.dir_inode).clone();
     dir.entries += 1;
     touch_content(&mut dir, now);
     view.put_inode(entry.dir, Arc::new(dir));
-    let attr = attr(ino, &linked);
-    view.put_inode(ino, Arc::new(linked));
-    Ok(LinkResponse { attr: Some(attr) })
+    Ok(linked)
 }
 
 /// Returns true if the caller may name a file that was created without a name (R98).

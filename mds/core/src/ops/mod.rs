@@ -4,6 +4,7 @@ mod access;
 mod clone_state;
 pub(crate) mod clone_tree;
 mod close;
+mod condition;
 pub(crate) mod create;
 pub(crate) mod flag;
 pub(crate) mod inline_limit;
@@ -13,6 +14,7 @@ mod lock;
 mod mkdir;
 mod mknod;
 mod open;
+mod put_file;
 mod read;
 mod read_file;
 mod readdir;
@@ -70,6 +72,7 @@ fn run(mut view: View<'_>, operation: &Operation) -> Outcome {
             Op::Close(r) => (close::run(v, r).map(Reply::Close), None),
             Op::ReadFile(r) => (read_file::run(v, r).map(Reply::ReadFile), path(&r.target)),
             Op::WriteFile(r) => (write_file::run(v, r).map(Reply::WriteFile), path(&r.target)),
+            Op::PutFile(r) => (put_file::run(v, r).map(Reply::PutFile), path(&r.target)),
             Op::Read(r) => (read::run(v, r).map(Reply::Read), None),
             Op::Write(r) => (write::run(v, r).map(Reply::Write), None),
             Op::GrantSize(r) => (size::grant(v, r).map(Reply::GrantSize), None),

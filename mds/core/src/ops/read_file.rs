@@ -23,8 +23,10 @@ pub(crate) fn run(tree: &mut impl Tree, request: &ReadFileRequest) -> OpResult<R
         return Err(Errno::EINVAL.into());
     }
     tree.check_content(ino, &inode)?;
-    let body = if in_objects(&inode) { None } else { Some(tree.body(ino, &inode)?) };
+    let body = if in_objects(&inode) || request.without_body { None } else { Some(tree.body(ino, &inode)?) };
+    let xattr = inode.xattrs.iter().find(|it| it.name == request.xattr && it.name.starts_with(b"user."));
     Ok(ReadFileResponse {
+        xattr: xattr.map(|it| it.value.clone()).unwrap_or_default(),
         attr: Some(tree.attr(ino, &inode)),
         placement: tree.placement(who, ino, &inode),
         body,

@@ -4,13 +4,16 @@ use pando_proto::Errno;
 use pando_proto::mds::{DirEntry, EntryDetails, ReaddirRequest, ReaddirResponse};
 
 use super::{flag, xattr};
+use crate::cache::names::Page;
+use crate::excerpt::collect_all;
 use crate::inode::{Dentry, Inode, content_id, in_objects, is_dir, is_file};
 use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::permission::{Credentials, EXECUTE, READ};
 use crate::resolve::{Tree, find};
 use crate::view::View;
 use bytes::Bytes;
-use pando_proto::{Ino, MAX_NAME_BYTES, Reason};
+use pando_proto::snapshots::MAX_PAGE_ENTRIES;
+use pando_proto::{Ino, MAX_NAME_BYTES, Reason, is_file_name};
 use prost::Message as _;
 
 pub(crate) fn run(view: &mut View<'_>, request: &ReaddirRequest) -> OpResult<ReaddirResponse> {
@@ -49,7 +52,10 @@ fn list(tree: &mut impl Tree, request: &ReaddirRequest, dir: Ino, inode: &Inode)
     }
     let (most, mut room) = tree.page_limits();
     let limit = if request.limit == 0 { most } else { request.limit.min(most) };
-    let page = tree.page(dir, inode, &request.after, limit as usize)?;
+    let page = match &request.only_names[..] {
+        [] => tree.page(dir, inode, &request.after, limit as usize)?,
+        names => chosen_page(tree, (dir, inode), names, &request.after, limit as usize)?,
+    };
     let mut end = page.end;
     let mut entries = Vec::with_capacity(page.entries.len());
     // Without search permission, the caller gets only names: stat(2) of an entry would be refused too.
@@ -76,6 +82,24 @@ fn list(tree: &mut impl Tree, request: &ReaddirRequest, dir: Ino, inode: &Inode)
         }
     }
     if missing { Err(Interrupt::Missing) } else { Ok(ReaddirResponse { entries, end }) }
+}
+
+/// Returns the next page of the entries that have one of these names.
+fn chosen_page(
+    tree: &mut impl Tree,
+    (dir, inode): (Ino, &Inode),
+    names: &[Bytes],
+    after: &Bytes,
+    limit: usize,
+) -> OpResult<Page> {
+    let is_sorted = names.is_sorted_by(|one, next| one < next);
+    if names.len() > MAX_PAGE_ENTRIES || !is_sorted || !names.iter().all(|name| is_file_name(name)) {
+        return Err(invalid("`only_names` has up to 512 names, in the order of their bytes"));
+    }
+    let look_up = |name: &Bytes| Ok(tree.listed_name(dir, inode, name)?.map(|dentry| (name.clone(), dentry)));
+    let mut found = collect_all(names.iter().filter(|name| *name > after).map(look_up))?.into_iter().flatten();
+    let entries = found.by_ref().take(limit).collect();
+    Ok(Page { entries, end: found.next().is_none(), unknown_after: None })
 }
 
 fn entry_without_attr(name: Bytes, dentry: Dentry) -> DirEntry {

@@ -6,6 +6,7 @@ use pando_proto::Errno;
 use pando_proto::mds::{FileKind, RmdirRequest, RmdirResponse};
 
 use super::clone_tree::{await_open_files, may_discard};
+use super::condition;
 use super::remove::{check_within, drop_directory};
 use crate::clones::replacement::{is_remains, remove_remains};
 use crate::cross_subtree::plan::load_target;
@@ -40,6 +41,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<Rmdir
     if dentry.kind != FileKind::Directory {
         return Err(Errno::ENOTDIR.into());
     }
+    condition::check(request.condition.as_deref(), Some((dentry.ino, &inode)))?;
     await_open_files(view, request.within, &inode)?;
     // R21: the count in the inode includes all that is committed in memory.
     let is_discarded = request.discards_unfilled

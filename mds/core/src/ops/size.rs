@@ -12,7 +12,7 @@ use crate::data::{
     use_objects,
 };
 use crate::handles::{Handle, HandleChange};
-use crate::inode::{Inode, attr, in_objects, placement, touch};
+use crate::inode::{Inode, attr, in_objects, placement, touch, touch_content};
 use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::view::View;
 
@@ -100,8 +100,10 @@ pub(crate) fn apply_report(
     let mut changed = inode.clone();
     let range = if report.is_one_range { report.size.saturating_sub(report.written)..report.size } else { 0..u64::MAX };
     set_size_and_holes(&mut changed, inode.size.max(report.size), report.written, [range]);
-    changed.mtime = if report.mtime == 0 { now } else { report.mtime };
-    touch(&mut changed, now);
+    touch_content(&mut changed, now);
+    if report.mtime != 0 {
+        changed.mtime = report.mtime;
+    }
     clear_privileges(&mut changed, handle.privileged);
     Ok(Some(changed))
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use pando_proto::Errno;
 use pando_proto::mds::{FileKind, UnlinkRequest, UnlinkResponse};
 
+use super::condition;
 use super::remove::{check_within, drop_link};
 use crate::cross_subtree::plan::{self, load_target};
 use crate::inode::touch_content;
@@ -29,7 +30,12 @@ pub(crate) fn run(view: &mut View<'_>, request: &UnlinkRequest) -> OpResult<Unli
         return Err(Errno::EISDIR.into());
     }
     note_remover(view, request.remover.as_ref());
-    if let Some(home) = remote_owner(view, entry.dir, &entry.name, dentry.ino, &inode)? {
+    let home = remote_owner(view, entry.dir, &entry.name, dentry.ino, &inode)?;
+    if home.is_some() && request.condition.as_ref().is_some_and(|it| it.tag.is_some()) {
+        return Err(condition::foreign_inode());
+    }
+    condition::check(request.condition.as_deref(), Some((dentry.ino, &inode)))?;
+    if let Some(home) = home {
         return Err(plan::unlink(view, request, &entry, dentry, home));
     }
     drop_link(view, entry.dir, &entry.name, dentry.ino, &inode)?;

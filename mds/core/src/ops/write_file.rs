@@ -53,7 +53,7 @@ fn create(
     entry: &Entry,
     request: &WriteFileRequest,
 ) -> OpResult<WriteFileResponse> {
-    check_limit(view, request, entry.dir)?;
+    check_limit(view, request.data.len() as u64, entry.dir)?;
     let (ino, mut inode) =
         create_inode(view, who, entry, FileKind::File, NewMode { mode: request.mode, umask: request.umask })?;
     inode.size = request.data.len() as u64;
@@ -86,7 +86,7 @@ fn overwrite(
     }
     check_writable(view, ino)?;
     let dir = directory_of(inode);
-    check_limit(view, request, dir)?;
+    check_limit(view, request.data.len() as u64, dir)?;
     let part = Part::of(request, inode);
     if let Some(part) = &part
         && !stays_inline(view.inline_limit(dir)?.max(inode.size), part.size, request.data.len() as u64)
@@ -134,8 +134,7 @@ impl Part {
 }
 
 /// Refuses data above the inline limit of the file's directory.
-fn check_limit(view: &mut View<'_>, request: &WriteFileRequest, dir: Ino) -> OpResult<()> {
-    let length = request.data.len() as u64;
+pub(super) fn check_limit(view: &mut View<'_>, length: u64, dir: Ino) -> OpResult<()> {
     if length == 0 || length <= view.inline_limit(dir)? {
         return Ok(());
     }

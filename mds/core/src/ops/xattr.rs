@@ -22,6 +22,7 @@ use crate::resolve::{Tree, find};
 use crate::view::View;
 
 const MAX_NAME: usize = 255;
+const MAX_IN_PUT: usize = 64;
 
 fn is_trusted(name: &[u8]) -> bool {
     name.starts_with(b"trusted.")
@@ -106,18 +107,42 @@ pub(crate) fn set(view: &mut View<'_>, request: &SetXattrRequest) -> OpResult<Se
         return set_acl(view, who, (ino, &inode), &request.name, &request.value).map(|()| SetXattrResponse {});
     }
     check(who, &inode, &request.name, WRITE)?;
-    let at = inode.xattrs.iter().position(|xattr| xattr.name == request.name);
-    check_mode(request.mode, at.is_some())?;
+    check_mode(request.mode, inode.xattrs.iter().any(|xattr| xattr.name == request.name))?;
     let mut changed = (*inode).clone();
-    let value = Bytes::copy_from_slice(&request.value);
-    match at {
-        Some(at) => changed.xattrs[at].value = value,
-        None => changed.xattrs.push(Xattr { name: Bytes::copy_from_slice(&request.name), value }),
-    }
+    store(&mut changed, &request.name, &request.value);
     check_size(view, &changed)?;
     touch(&mut changed, view.now());
     view.put_inode(ino, Arc::new(changed));
     Ok(SetXattrResponse {})
+}
+
+fn store(inode: &mut Inode, name: &[u8], value: &[u8]) {
+    let value = Bytes::copy_from_slice(value);
+    match inode.xattrs.iter_mut().find(|xattr| xattr.name == name) {
+        Some(xattr) => xattr.value = value,
+        None => inode.xattrs.push(Xattr { name: Bytes::copy_from_slice(name), value }),
+    }
+}
+
+/// Checks that the caller may change the attributes in `user.`.
+pub(super) fn check_user_change(who: Credentials<'_>, inode: &Inode) -> OpResult<()> {
+    check(who, inode, b"user.any", WRITE)
+}
+
+/// Sets the attributes that come with a put.
+pub(super) fn store_all(view: &View<'_>, inode: &mut Inode, xattrs: &[Xattr]) -> OpResult<()> {
+    for Xattr { name, value } in xattrs {
+        if xattrs.len() > MAX_IN_PUT
+            || !name.starts_with(b"user.")
+            || name == inline_limit::XATTR
+            || name == LOST_BYTES_XATTR
+        {
+            return Err(invalid("a put takes up to 64 plain extended attributes, whose names begin with `user.`"));
+        }
+        check(Credentials::new(None), inode, name, WRITE)?;
+        store(inode, name, value);
+    }
+    check_size(view, inode)
 }
 
 fn check_size(view: &View<'_>, inode: &Inode) -> OpResult<()> {

@@ -49,6 +49,10 @@ type Part = BTreeMap<Bytes, Option<Bytes>>;
 pub fn frees_space(writes: &[Write]) -> bool {
     let is_body = |write: &Write| write.key.file_of_body().is_some();
     let stores_body = writes.iter().any(|write| is_body(write) && write.value.is_some());
+    // R148: a put deletes the earlier file, which may be smaller.
+    if stores_body && writes.iter().any(|write| matches!(write.key, Key::Dentry(..)) && write.value.is_some()) {
+        return false;
+    }
     let frees = |write: &Write| {
         let deletes = write.value.is_none() && !(stores_body && is_body(write));
         deletes || matches!(write.key, Key::ShardList(..) | Key::Transaction(..) | Key::Purge(_))

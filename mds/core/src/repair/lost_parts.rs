@@ -49,7 +49,7 @@ pub(crate) fn accept(view: &mut View<'_>, who: Credentials<'_>, ino: Ino, inode:
         return Err(Errno::EPERM.into());
     }
     check_unblocked(view, ino)?;
-    let mut changed = inode.clone();
+    let mut changed = InodeRecord { digest: None, ..inode.clone() };
     if in_objects(inode) {
         let parts = changed.lost_parts.get_or_insert_default();
         parts.is_accepted = true;

@@ -63,6 +63,8 @@ pub(crate) trait Tree {
     fn page_limits(&self) -> (u32, usize);
     /// Reads a page of a directory. Only the last page may be empty.
     fn page(&mut self, dir: Ino, inode: &Inode, after: &Bytes, limit: usize) -> OpResult<Page>;
+    /// Looks up a name that such a page would have.
+    fn listed_name(&mut self, dir: Ino, inode: &Inode, name: &Bytes) -> OpResult<Option<Dentry>>;
     /// Reads the inode of an entry of that page, unless the listing may show only its name.
     fn listed_inode(&mut self, dir: Ino, name: &Bytes, dentry: Dentry) -> OpResult<Option<Arc<Inode>>>;
     /// Returns true if the program of the session knows no ACLs.
@@ -195,6 +197,10 @@ impl Tree for View<'_> {
 
     fn page(&mut self, dir: Ino, inode: &Inode, after: &Bytes, limit: usize) -> OpResult<Page> {
         View::page(self, dir, inode, after, limit)
+    }
+
+    fn listed_name(&mut self, dir: Ino, inode: &Inode, name: &Bytes) -> OpResult<Option<Dentry>> {
+        View::lookup(self, dir, inode, name)
     }
 
     fn listed_inode(&mut self, dir: Ino, name: &Bytes, dentry: Dentry) -> OpResult<Option<Arc<Inode>>> {

@@ -55,6 +55,7 @@ pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
         inline_limit_plus_one: inode.inline_limit_plus_one,
         device: inode.device,
         xattrs: inode.xattrs,
+        digest: inode.digest,
         link_target: inode.link_target,
         lost_parts: inode.lost_parts,
         object_history: inode.object_history,

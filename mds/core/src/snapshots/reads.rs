@@ -107,9 +107,6 @@ impl PathRead {
             return changes.run(context).map(Reply::ListChanges);
         }
         read_tree(&mut self.request, context, &self.dir, |tree| {
-            if let Some(Op::Readdir(request)) = op {
-                tree.only_names.clone_from(&request.only_names);
-            }
             op.and_then(|op| crate::ops::read(tree, op)).unwrap_or_else(|| Err(read_only().into()))
         })
     }

@@ -10,7 +10,7 @@ use pando_cluster_map::ClusterMap;
 use pando_proto::mds::{Attr, BodyRecord, Placement, Target};
 use pando_proto::mon::Snapshot;
 use pando_proto::snapshots::{DIRECTORY, MAX_PAGE_ENTRIES, name_of};
-use pando_proto::{Errno, Error, Ino, Reason, SubtreeId, is_file_name};
+use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
 use rustc_hash::FxHashMap;
 
 use super::records::AtSnapshot;
@@ -19,7 +19,7 @@ use super::{Places, read_only, unknown};
 use crate::cache::names::Page;
 use crate::excerpt::{Excerpt, ReadContext, collect_all};
 use crate::inode::{Dentry, Inode, is_dir};
-use crate::interrupt::{Interrupt, OpResult, invalid};
+use crate::interrupt::{Interrupt, OpResult};
 use crate::object_history::sparse_objects;
 use crate::permission::{Credentials, READ, WRITE};
 use crate::pipeline::redo::decode_record;
@@ -55,8 +55,6 @@ pub(super) struct SnapshotTree<'a, 'b> {
     listed: FxHashMap<Ino, Shown>,
     /// The snapshot that the path has entered.
     pub entered: Option<u32>,
-    /// A listing has only these names, unless there are none.
-    pub only_names: Vec<Bytes>,
 }
 
 fn leads_out() -> Interrupt {
@@ -72,15 +70,7 @@ impl<'a, 'b> SnapshotTree<'a, 'b> {
     /// Returns the tree of a directory that has this inode now.
     pub fn new(request: &'a mut Request, context: &'a mut ReadContext<'b>, dir: &Inode) -> Self {
         let way = vec![(Bytes::from_static(DIRECTORY.as_bytes()), Shown::list_of(request.root, dir))];
-        Self {
-            places: Places::new(context.map),
-            request,
-            context,
-            way,
-            listed: FxHashMap::default(),
-            entered: None,
-            only_names: Vec::new(),
-        }
+        Self { places: Places::new(context.map), request, context, way, listed: FxHashMap::default(), entered: None }
     }
 
     /// Returns the position of an inode in the way. The resolver names only inodes that it has passed.
@@ -150,19 +140,6 @@ impl<'a, 'b> SnapshotTree<'a, 'b> {
             Ok((snapshot.name.clone().into(), self.top(snapshot)?))
         });
         Ok((collect_all(entries)?, named.len() <= limit))
-    }
-
-    /// Returns a page of the entries that have one of [`Self::only_names`], and whether it is the last one.
-    fn list_chosen(&mut self, dir: &Shown, after: &Bytes, limit: usize) -> OpResult<(Vec<(Bytes, Shown)>, bool)> {
-        let names = std::mem::take(&mut self.only_names);
-        let is_sorted = names.is_sorted_by(|one, next| one < next);
-        if names.len() > MAX_PAGE_ENTRIES || !is_sorted || !names.iter().all(|name| is_file_name(name)) {
-            return Err(invalid("`only_names` has up to 512 names, in the order of their bytes"));
-        }
-        let look_up = |name: Bytes| Ok(self.entry(dir, &name)?.map(|shown| (name, shown)));
-        let mut found = collect_all(names.into_iter().filter(|name| name > after).map(look_up))?.into_iter().flatten();
-        let page = found.by_ref().take(limit).collect();
-        Ok((page, found.next().is_none()))
     }
 
     /// Returns the next page of a directory that has any entry, and whether it is the last one.
@@ -285,14 +262,25 @@ impl Tree for SnapshotTree<'_, '_> {
     fn page(&mut self, dir: Ino, _inode: &Inode, after: &Bytes, limit: usize) -> OpResult<Page> {
         let (found, end) = if self.is_list(dir) {
             self.list_snapshots(after, limit)?
-        } else if self.only_names.is_empty() {
-            self.list_directory(&self.shown(dir)?.clone(), after, limit)?
         } else {
-            self.list_chosen(&self.shown(dir)?.clone(), after, limit)?
+            self.list_directory(&self.shown(dir)?.clone(), after, limit)?
         };
         let entries = found.iter().map(|(name, shown)| (name.clone(), shown.dentry())).collect();
         self.listed = found.into_iter().map(|(_, shown)| (shown.id, shown)).collect();
         Ok(Page { entries, end, unknown_after: None })
+    }
+
+    fn listed_name(&mut self, dir: Ino, _inode: &Inode, name: &Bytes) -> OpResult<Option<Dentry>> {
+        let shown = if self.is_list(dir) {
+            let map = Arc::clone(&self.request.map);
+            let snapshot = map.snapshots_of(self.request.subtree).find(|it| it.name == *name);
+            snapshot.map(|snapshot| self.top(snapshot)).transpose()?
+        } else {
+            self.entry(&self.shown(dir)?.clone(), name)?
+        };
+        let dentry = shown.as_ref().map(Shown::dentry);
+        self.listed.extend(shown.map(|shown| (shown.id, shown)));
+        Ok(dentry)
     }
 
     fn listed_inode(&mut self, _dir: Ino, _name: &Bytes, dentry: Dentry) -> OpResult<Option<Arc<Inode>>> {

@@ -14,6 +14,7 @@ mod indexes;
 mod map;
 mod old_trees;
 mod paths;
+mod puts;
 mod random;
 mod reads;
 mod replacements;

@@ -61,6 +61,10 @@ proptest! {
             ChangeClone: pando_proto::mds::ChangeCloneRequest { target: target.clone(), ..Default::default() },
             ListClones: pando_proto::mds::ListClonesRequest { target: target.clone(), after: a, ..Default::default() },
             ListChanges: pando_proto::mds::ListChangesRequest { target: target.clone(), since: flags, ..Default::default() },
+            PutFile: Box::new(pando_proto::mds::PutFileRequest {
+                target: target.clone(), content: Some(pando_proto::mds::put_file_request::Content::Unnamed(a)),
+                ..Default::default()
+            }),
             Lend: pando_proto::mds::LendRequest { target: target.clone(), ..Default::default() },
             Borrow: pando_proto::mds::BorrowRequest { target: target.clone(), offset: a, size: b, ..Default::default() },
             Unshare: pando_proto::mds::UnshareRequest { target: target.clone(), ..Default::default() },

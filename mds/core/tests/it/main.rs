@@ -22,6 +22,7 @@ mod object_writers;
 mod open_files;
 mod permissions;
 mod placement;
+mod puts;
 mod quota_checks;
 mod quotas;
 mod races;

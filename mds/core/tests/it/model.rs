@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use pando_proto::Errno;
-use pando_proto::mds::FileKind;
+use pando_proto::mds::{Digest, FileKind};
 
 pub type Id = u64;
 pub const ROOT: Id = 1;
@@ -24,6 +24,7 @@ pub struct Node {
     pub gid: u32,
     pub nlink: u32,
     pub data: Vec<u8>,
+    pub digest: Option<Digest>,
     pub target: String,
     pub names: BTreeMap<String, Id>,
     pub parent: Id,
@@ -99,6 +100,7 @@ impl Model {
             gid: 0,
             nlink: 2,
             data: Vec::new(),
+            digest: None,
             target: String::new(),
             names: BTreeMap::new(),
             parent: ROOT,

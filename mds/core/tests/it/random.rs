@@ -89,7 +89,8 @@ impl World {
                 self.compare(step, op, result, expected);
             }
             5 | 6 => {
-                let op = Op::Unlink(UnlinkRequest { caller, target: at(path), remover: None, within: 0 });
+                let op =
+                    Op::Unlink(UnlinkRequest { caller, target: at(path), remover: None, within: 0, condition: None });
                 let result = self.run(&op);
                 let expected = self.rig.model.unlink(now, uid, path);
                 self.compare(step, op, result, expected);
@@ -407,6 +408,7 @@ pub fn check_attr(attr: &Attr, model: &Model, id: Id) {
         (attr.kind(), mode, attr.uid, attr.gid, attr.size, attr.mtime, attr.ctime, attr.atime),
         (node.kind, node.mode, node.uid, node.gid, size as u64, node.mtime, node.ctime, node.atime),
     );
+    assert_eq!(attr.digest, node.digest, "R148");
     if !(attr.is_shared && node.lacks_entries) {
         assert_eq!((attr.nlink, attr.entries), (node.nlink, node.names.len() as u64));
     }

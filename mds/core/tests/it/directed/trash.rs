@@ -187,7 +187,13 @@ fn r116_an_entry_names_its_remover_with_16_bytes_of_the_program() {
         shell.ok(write_file(name, b""));
     }
     let told = Remover { process: 7, program: "0123456789abcdefg".into(), session: 99, ..Remover::default() };
-    shell.ok(Op::Unlink(UnlinkRequest { caller: None, target: at("a"), remover: Some(told.clone()), within: 0 }));
+    shell.ok(Op::Unlink(UnlinkRequest {
+        caller: None,
+        target: at("a"),
+        remover: Some(told.clone()),
+        within: 0,
+        condition: None,
+    }));
     let deleter = Remover { program: told.program.slice(..16), session: 1, called_at: shell.context.now, ..told };
     shell.ok(mv("c", "b"));
     let replacer =

@@ -63,6 +63,7 @@ pub fn targets_of(op: &mut Op) -> Vec<&mut Target> {
         Op::ListXattr(r) => r.target.iter_mut().collect(),
         Op::CloneTree(r) => r.target.iter_mut().collect(),
         Op::ChangeClone(r) => r.target.iter_mut().collect(),
+        Op::PutFile(r) => r.target.iter_mut().collect(),
         Op::Lend(r) => r.target.iter_mut().collect(),
         Op::Borrow(r) => r.target.iter_mut().collect(),
         Op::Unshare(r) => r.target.iter_mut().collect(),

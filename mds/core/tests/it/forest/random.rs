@@ -104,6 +104,10 @@ impl Forest {
             |id: &SubtreeId| self.cluster.check_not_fixed(*id).is_err() || self.cluster.cover_lost_by_merge(*id) > 0;
         match (op, errno) {
             (Op::Rmdir(_) | Op::Rename(_), Errno::EBUSY) => self.map.keys().any(is_fixed),
+            (Op::PutFile(_) | Op::Unlink(UnlinkRequest { condition: Some(_), .. }), Errno::EMLINK) => {
+                self.map.len() > 1
+            }
+            (Op::PutFile(_), Errno::EXDEV) => self.map.len() > 1,
             (Op::Rmdir(_) | Op::Unlink(_) | Op::SetXattr(_) | Op::Lend(_) | Op::Stat(_), _) => false,
             (Op::SetAttr(request), _) if request.size.unwrap_or(0) == 0 => false,
             _ => errno == Errno::EDQUOT && self.has_quota(),
@@ -142,7 +146,8 @@ impl Forest {
                 self.check(step, op, |forest| forest.model.mkdir(now, uid, path, mode).map(|_| ()));
             }
             9 | 10 | 44 => {
-                let op = Op::Unlink(UnlinkRequest { caller, target: at(path), remover: None, within: 0 });
+                let op =
+                    Op::Unlink(UnlinkRequest { caller, target: at(path), remover: None, within: 0, condition: None });
                 self.check(step, op, |forest| forest.model.unlink(now, uid, path));
             }
             11 => {

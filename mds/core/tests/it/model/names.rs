@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use pando_proto::Errno;
-use pando_proto::mds::{FileKind, RenameMode};
+use pando_proto::mds::{Condition, FileKind, RenameMode};
 
 use super::{Id, Model, Node, ROOT, Removed, Res, Spot};
 
@@ -77,6 +77,27 @@ impl Model {
             }
             _ => Err(Errno::EEXIST),
         }
+    }
+
+    /// Gives a name a new, empty file. A tag in the condition is a digest.
+    pub fn put(&mut self, now: i64, uid: u32, path: &str, condition: Option<Condition>) -> Res<Id> {
+        let Spot::Name { dir, name, found, slash: false } = self.walk_to_name(uid, path)? else {
+            return Err(Errno::EISDIR);
+        };
+        if let Some(id) = found {
+            self.check_delete(uid, dir, id)?;
+            match condition {
+                _ if self.is_dir(id) => return Err(Errno::EISDIR),
+                Some(Condition { exists: false, .. }) => return Err(Errno::EEXIST),
+                Some(Condition { tag: tag @ Some(_), .. }) if tag != self.node(id).digest => {
+                    return Err(Errno::ECANCELED);
+                }
+                _ => self.delete_name(now, dir, &name),
+            }
+        } else if condition.is_some_and(|it| it.exists) {
+            return Err(Errno::ENOENT);
+        }
+        self.make(now, uid, dir, &name, FileKind::File, 0o644)
     }
 
     pub fn unlink(&mut self, now: i64, uid: u32, path: &str) -> Res<()> {

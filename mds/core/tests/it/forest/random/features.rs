@@ -20,9 +20,9 @@ use crate::random::{bytes_of, caller, findings};
 use crate::rig::{C, R, W, at, key_of, link, rmdir, symlink, unlink};
 
 /// The number of all kinds of steps.
-pub const STEPS: u8 = 152;
+pub const STEPS: u8 = 160;
 /// The kinds of steps that belong together.
-pub const THEMES: [&[RangeInclusive<u8>]; 13] = [
+pub const THEMES: [&[RangeInclusive<u8>]; 14] = [
     // Names, hard links and renames.
     &[0..=0, 5..=5, 9..=17, 47..=48, 58..=59, 61..=61],
     // Contents, also of open files.
@@ -41,6 +41,8 @@ pub const THEMES: [&[RangeInclusive<u8>]; 13] = [
     &[12..=13, 86..=88, 137..=145],
     // Rollbacks and promotions.
     &[53..=53, 57..=58, 69..=70, 74..=74, 112..=112, 133..=133, 146..=151],
+    // Puts and digests.
+    &[0..=0, 15..=15, 23..=23, 53..=53, 152..=159],
     // Shared copies.
     &[23..=23, 53..=53, 57..=58, 99..=101, 112..=112, 114..=114],
     // Trashes.
@@ -129,6 +131,9 @@ impl Forest {
             58 if x.is_multiple_of(3) => self.remove_tree(&existing(&self.model, a, |node| node.names.len() < 4)),
             58 | 59 => drop(self.check(Step::default(), unlink(file), |it| it.model.unlink(now, 0, file))),
             60 => self.move_body(file),
+            152..=157 => self.put_step(step, [path, file, file, new_name][usize::from(step.what % 4)]),
+            158 => self.put_dir_step(step, &existing(&self.model, a, |node| node.kind == FileKind::Directory)),
+            159 => self.unlink_if_step(step, file),
             61 => {
                 // The symlink leads to a neighbour or up, with or without a slash.
                 let text = format!("{}{}", ["e", "f", "../e", "b", ".."][a % 5], ["", "/"][usize::from(x % 2)]);

@@ -8,6 +8,7 @@ use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
+use pando_proto::mds::put_file_request::Content;
 use pando_proto::mds::{self, OpenFlag, Target};
 use pando_proto::rights::Right;
 
@@ -235,6 +236,13 @@ fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
     let link = |existing: &Target, link: &Target| {
         Op::Link(mds::LinkRequest { existing: Some(existing.clone()), link: Some(link.clone()), ..Default::default() })
     };
+    let put = |content| {
+        Op::PutFile(Box::new(mds::PutFileRequest {
+            target: Some(target.clone()),
+            content: Some(content),
+            ..Default::default()
+        }))
+    };
     let lock = mds::FileLock { kind: mds::LockKind::Write.into(), ..Default::default() };
     let reads = [
         op!(Stat, StatRequest),
@@ -255,6 +263,8 @@ fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
         op!(SetAttr, SetAttrRequest, mode: Some(0)),
         op!(WriteFile, WriteFileRequest, flags: CREATE, data: "x".into()),
         op!(Mkdir, MkdirRequest),
+        put(Content::Data("x".into())),
+        put(Content::Directory(true)),
         op!(Unlink, UnlinkRequest),
         op!(Rmdir, RmdirRequest),
         op!(Symlink, SymlinkRequest, link_target: "x".into()),
@@ -388,6 +398,7 @@ async fn r74_leases_claims_and_logs_stay_within_the_rights() {
                 target: Some(at(ino, "small")),
                 remover: None,
                 within: 0,
+                condition: None,
             });
             for action in [
                 Action::StoreBody(mds::StoreBody { ino: small, data: "x".into() }),

@@ -12,7 +12,7 @@ use super::modified_client::{ModifiedClient, at, errno_of};
 use super::{LARGE, with_site};
 
 fn user(uid: u32, gid: u32, groups: &[u32]) -> Caller {
-    Caller { uid, gid, groups: groups.to_vec(), is_privileged: false }
+    Caller { uid, gid, groups: groups.to_vec(), is_privileged: false, follows_no_symlink: false }
 }
 
 #[tokio::test]
@@ -52,8 +52,13 @@ async fn r75_a_rank_refuses_each_form_of_root_in_requests_and_logs() {
         for caller in
             [user(0, 7, &[]), user(7, 0, &[]), user(7, 7, &[0]), privileged].map(Some).into_iter().chain([None])
         {
-            let op =
-                Op::Unlink(mds::UnlinkRequest { caller, target: Some(at(builds, "small")), remover: None, within: 0 });
+            let op = Op::Unlink(mds::UnlinkRequest {
+                caller,
+                target: Some(at(builds, "small")),
+                remover: None,
+                within: 0,
+                condition: None,
+            });
             assert_eq!(errno_of(&client.run(tree.builds, op.clone()).await), Some(Errno::EPERM));
             let mut stream = client.attach(tree.builds, &[]).await;
             assert!(stream.acquire(builds, true).await.lease.is_some());

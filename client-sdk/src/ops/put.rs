@@ -1,0 +1,179 @@
+//! Calls that give a name a new file in one step, and removals with a condition (R148).
+
+use std::path::Path;
+
+use bytes::Bytes;
+use pando_cluster_map::Feature;
+use pando_proto::mds::put_file_request::Content;
+use pando_proto::mds::{Condition, Digest, PutFileRequest, RmdirRequest, UnlinkRequest, Xattr};
+use pando_proto::{Errno, Reason};
+
+use super::read_write::COPY_STEP_BYTES;
+use crate::client::call;
+use crate::replace::{Temporary, directory_of};
+use crate::{Client, File, Metadata, OpenOptions, Result, path};
+
+/// New inodes lack these bits, unless their directory has a default ACL.
+const UMASK: u32 = 0o022;
+const FILE_MODE: u32 = 0o666;
+const DIR_MODE: u32 = 0o777;
+/// So often a put follows a directory that moves to another subtree.
+const MAX_COPIES: usize = 4;
+
+/// The things that a put stores beside the content, and its condition.
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct PutOptions {
+    digest: Option<Digest>,
+    xattrs: Vec<Xattr>,
+    condition: Option<Condition>,
+}
+
+impl PutOptions {
+    /// Stores a label that lasts until the content changes. Nothing checks it against the bytes.
+    pub fn digest(self, digest: Digest) -> Self {
+        Self { digest: Some(digest), ..self }
+    }
+
+    /// Adds an extended attribute. Its name begins with `user.`.
+    pub fn xattr(mut self, name: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
+        self.xattrs.push(Xattr { name: name.into(), value: value.into() });
+        self
+    }
+
+    /// Makes the put depend on the earlier state of the name.
+    pub fn condition(self, condition: impl Into<Option<Condition>>) -> Self {
+        Self { condition: condition.into(), ..self }
+    }
+}
+
+impl Client {
+    /// Gives a name a new file in one step. An earlier file loses the name as by a rename: its other hard links stay, and
+    /// a trash keeps it. A content that fits inline takes one request.
+    ///
+    /// Errors: as [`write`](Self::write); those of [`Condition`]; EOPNOTSUPP if a daemon is too old.
+    pub async fn put(&self, path: impl AsRef<Path>, contents: Bytes, options: &PutOptions) -> Result<Metadata> {
+        let path = path.as_ref();
+        if contents.len() as u64 <= self.expected_inline_limit(path)? {
+            match self.put_content(path, Content::Data(contents.clone()), options).await {
+                Err(error) if error.reason() == Reason::TooLargeForInline => {}
+                outcome => return outcome,
+            }
+        }
+        Box::pin(async {
+            let file = self.begin_put(directory_of(path), contents.len() as u64).await?;
+            for start in (0..contents.len()).step_by(COPY_STEP_BYTES) {
+                let step = contents.slice(start..contents.len().min(start + COPY_STEP_BYTES));
+                file.write_bytes_at(start as u64, step).await?;
+            }
+            self.finish_put(path, &file, options).await
+        })
+        .await
+    }
+
+    /// Creates a file without a name for [`finish_put`](Self::finish_put). It gets its group and its ACL from `dir`.
+    /// Nothing is left of it after a drop or a crash.
+    ///
+    /// Errors: as [`put`](Self::put).
+    pub async fn begin_put(&self, dir: impl AsRef<Path>, size_hint: u64) -> Result<File> {
+        self.require(Feature::Puts)?;
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).unnamed(true).mode(FILE_MODE).size_hint(size_hint).umask = UMASK;
+        options.open(self, dir).await
+    }
+
+    /// Puts a file from [`begin_put`](Self::begin_put) whose writes have ended. Do not write to it afterwards. If `path`
+    /// is in another subtree, the bytes are copied.
+    ///
+    /// Errors: as [`put`](Self::put).
+    pub async fn finish_put(&self, path: impl AsRef<Path>, file: &File, options: &PutOptions) -> Result<Metadata> {
+        let path = path.as_ref();
+        let mut outcome = self.put_content(path, Content::Unnamed(file.ino()), options).await;
+        for _ in 0..MAX_COPIES {
+            if !outcome.as_ref().is_err_and(|error| error.errno() == Errno::EXDEV) {
+                break;
+            }
+            let copy = self.begin_put(directory_of(path), file.metadata().await?.len()).await?;
+            Box::pin(super::read_write::copy_bytes(file, &copy)).await?;
+            outcome = self.put_content(path, Content::Unnamed(copy.ino()), options).await;
+        }
+        outcome
+    }
+
+    /// Creates a directory with a digest and extended attributes. A directory that exists gets them, and keeps its entries.
+    ///
+    /// Errors: as [`put`](Self::put); ENOTDIR if the name leads to something else.
+    pub async fn put_dir(&self, path: impl AsRef<Path>, options: &PutOptions) -> Result<Metadata> {
+        self.send_put(path.as_ref(), Content::Directory(true), options).await
+    }
+
+    /// Removes a file if a condition holds.
+    ///
+    /// Errors: as [`remove_file`](Self::remove_file); those of [`Condition`]; EOPNOTSUPP if a daemon is too old.
+    pub async fn remove_file_if(&self, path: impl AsRef<Path>, condition: Condition) -> Result<()> {
+        self.require(Feature::Puts)?;
+        let path = &path::check(path.as_ref())?;
+        let request = UnlinkRequest {
+            caller: self.caller(),
+            target: Some(path.target()),
+            remover: self.remover(),
+            within: 0,
+            condition: Some(condition.into()),
+        };
+        call!(self, path, Unlink, request).map(drop)
+    }
+
+    /// Removes an empty directory if a condition holds.
+    ///
+    /// Errors: as [`remove_dir`](Self::remove_dir); those of [`Condition`]; EOPNOTSUPP if a daemon is too old.
+    pub async fn remove_dir_if(&self, path: impl AsRef<Path>, condition: Condition) -> Result<()> {
+        self.require(Feature::Puts)?;
+        let path = &path::check(path.as_ref())?;
+        let request = RmdirRequest {
+            caller: self.caller(),
+            target: Some(path.target()),
+            remover: self.remover(),
+            condition: Some(condition.into()),
+            ..Default::default()
+        };
+        call!(self, path, Rmdir, request).map(drop)
+    }
+
+    async fn put_content(&self, path: &Path, content: Content, options: &PutOptions) -> Result<Metadata> {
+        match self.send_put(path, content.clone(), options).await {
+            Err(error) if error.errno() == Errno::EMLINK && options.condition.is_none() => {
+                Box::pin(self.put_by_rename(path, content, options)).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Replaces a hard link to an inode of another subtree. Only a rename can do that.
+    async fn put_by_rename(&self, path: &Path, content: Content, options: &PutOptions) -> Result<Metadata> {
+        // The put works without the sweep.
+        let _ = self.sweep_temporaries(directory_of(path)).await;
+        let temporary = Temporary::beside(self, path);
+        let made = self.send_put(&temporary.path, content, options).await?;
+        self.rename(&temporary.path, path).await?;
+        temporary.forget();
+        Ok(made)
+    }
+
+    async fn send_put(&self, path: &Path, content: Content, options: &PutOptions) -> Result<Metadata> {
+        self.require(Feature::Puts)?;
+        let path = &path::check(path)?;
+        let PutOptions { digest, xattrs, condition } = options.clone();
+        let request = PutFileRequest {
+            caller: self.caller(),
+            target: Some(path.target()),
+            mode: if matches!(content, Content::Directory(_)) { DIR_MODE } else { FILE_MODE },
+            umask: UMASK,
+            content: Some(content),
+            digest,
+            xattrs,
+            condition,
+            remover: self.remover(),
+        };
+        Metadata::from_proto(call!(self, path, PutFile, Box::new(request))?.attr)
+    }
+}

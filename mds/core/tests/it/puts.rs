@@ -1,0 +1,80 @@
+//! Digests of files in objects, full disks, and paths without symlinks (R148). `forest/puts.rs` has the random steps.
+
+use pando_mds_core::Config;
+use pando_mds_core::api::{Context, Outcome};
+use pando_mds_core::pipeline::frees_space;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::put_file_request::Content;
+use pando_proto::mds::*;
+use pando_proto::{ClientId, Errno};
+
+use crate::rig::*;
+
+const DIGEST: Option<Digest> = Some(Digest::new(7, 0));
+
+fn put(path: &str, content: Content) -> Op {
+    Op::PutFile(
+        PutFileRequest { target: at(path), content: Some(content), digest: DIGEST, ..Default::default() }.into(),
+    )
+}
+
+/// Returns a rig whose handle 1 has just put the file `f`, which is in objects.
+fn after_large_put() -> Rig {
+    let mut rig = Rig::new(Config { marks_writers: true, ..config() });
+    let ino = rig.open("", 1, W | OpenFlag::Unnamed as u32).attr.unwrap().ino;
+    rig.write_at(ClientId(1), 1, 0, &[7; 200]).unwrap();
+    rig.ok(put("f", Content::Unnamed(ino)));
+    rig
+}
+
+#[test]
+fn r148_a_digest_outlasts_its_own_writer_and_ends_before_another_writes() {
+    for is_closed in [false, true] {
+        let mut rig = after_large_put();
+        if is_closed {
+            rig.ok(close(1));
+            rig.settle_writes();
+        }
+        rig.open("f", 2, R);
+        assert_eq!([rig.stat("f").digest, rig.stat("f").digest], [DIGEST; 2]);
+        rig.open("f", 3, W);
+        assert_eq!(rig.stat("f").digest, None);
+    }
+}
+
+#[test]
+fn r148_the_report_of_a_write_ends_a_digest() {
+    let mut rig = after_large_put();
+    rig.write_at(ClientId(1), 1, 0, &[8]).unwrap();
+    assert_eq!(rig.stat("f").digest, None);
+}
+
+#[test]
+fn r148_a_file_with_a_name_gets_no_digest() {
+    let mut rig = after_large_put();
+    let again = put("g", Content::Unnamed(rig.stat("f").ino));
+    assert_eq!(rig.run_as(ClientId(1), again).unwrap_err().errno, Errno::EINVAL);
+}
+
+#[test]
+fn r148_a_put_over_a_file_may_not_use_the_reserve_for_deletes() {
+    let mut rig = Rig::new(config());
+    rig.ok(write_file("f", b"1"));
+    let operation = Operation { op: Some(put("f", Content::Data("longer".into()))) };
+    let Outcome::Done(done) = rig.ns.apply(&operation, &Context::default()) else { panic!("not decided") };
+    assert!(!frees_space(&done.change.unwrap().writes));
+}
+
+#[test]
+fn r148_a_caller_can_refuse_all_symlinks() {
+    let mut rig = Rig::new(config());
+    for op in [mkdir("d"), write_file("d/f", b"1"), symlink("way", "d"), symlink("d/last", "f")] {
+        rig.ok(op);
+    }
+    let mut read = |path| {
+        let caller = Some(Caller { follows_no_symlink: true, ..Default::default() });
+        let request = ReadFileRequest { caller, target: at(path), ..Default::default() };
+        rig.run_as(ClientId(1), Op::ReadFile(request)).err().map(|error| error.errno)
+    };
+    assert_eq!(["d/f", "way/f", "d/last"].map(&mut read), [None, Some(Errno::ELOOP), Some(Errno::ELOOP)]);
+}
