@@ -8,7 +8,8 @@ use pando_client::{Dir, File};
 use pando_cluster_map::Feature;
 use pando_mds_core::snapshots::{likely_ino, shown_number};
 use pando_proto::Ino;
-use pando_proto::mds::{Attr, DataHome, DirEntry, EntryDetails, FileKind, Xattr};
+use pando_proto::mds::{Attr, DataHome, Digest, DirEntry, EntryDetails, FileKind, Xattr};
+use pando_proto::random::mix;
 
 use crate::error::Result;
 use crate::request::{request, stat};
@@ -111,6 +112,17 @@ impl Entry {
         if self.is_file() { self.attr.size } else { 0 }
     }
 
+    /// Returns the digest that a round gives to the copy of this file. Only an unchanged copy has it (R148).
+    pub fn seal(&self) -> Digest {
+        let moment = self.attr.ctime.cast_unsigned() ^ mix(snapshot_of(&self.dir).into());
+        self.attr.digest.unwrap_or_else(|| Digest::of_numbers(self.attr.ino, moment))
+    }
+
+    /// Returns the version of the living inode at the time of the snapshot, if a round changes it only through this name.
+    pub fn own_version(&self) -> Option<u64> {
+        self.listed.content.filter(|id| id.ino == self.attr.lasting_ino && self.attr.nlink == 1).map(|id| id.version)
+    }
+
     pub async fn open(&self) -> Result<File> {
         Ok(Box::pin(self.dir.open_listed(self.listed.clone())).await?)
     }
@@ -179,6 +191,9 @@ impl Entry {
             return false;
         }
         if self.bytes() == 0 || self.listed.content.is_some() && self.listed.content == other.listed.content {
+            return true;
+        }
+        if self.is_inode_of(other) && self.attr.digest.is_some() && self.attr.digest == other.attr.digest {
             return true;
         }
         match [self, other].map(|it| it.listed.placement.and_then(|placement| placement.shared)) {

@@ -92,14 +92,6 @@ impl<const N: usize> Listings<N> {
         Self { listings, names, wants_bodies: false }
     }
 
-    /// Leaves out the names up to this one.
-    pub fn after(mut self, name: &Bytes) -> Self {
-        for listing in &mut self.listings {
-            listing.after = name.clone();
-        }
-        self
-    }
-
     /// Returns the next name that any directory has, with the entry of each one.
     pub async fn next(&mut self) -> Result<Option<(Bytes, [Option<Rc<Entry>>; N])>> {
         let empty = self.listings.iter_mut().filter(|it| it.ready.is_empty() && it.dir.is_some());

@@ -5,13 +5,17 @@
 use bytes::Bytes;
 use futures_util::future::try_join;
 use pando_client::Dir;
+use pando_cluster_map::Feature;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{Attr, FileKind, LinkRequest, OpenFlag, RenameMode, RenameRequest, Target, Xattr, XattrMode};
-use pando_proto::{Reason, acl, shown};
+use pando_proto::mds::put_file_request::Content;
+use pando_proto::mds::{
+    Attr, Condition, Digest, FileKind, LinkRequest, OpenFlag, RenameMode, RenameRequest, Target, Xattr, XattrMode,
+};
+use pando_proto::{Errno, Reason, acl, shown};
 
 use crate::entry::{Entry, permissions};
 use crate::error::{MirrorError, Result};
-use crate::own_names::UNFINISHED_MODE;
+use crate::own_names::{Proof, UNFINISHED_MODE};
 use crate::request::{request, wrong_answer};
 use crate::transfer::{Transfer, count};
 
@@ -47,15 +51,14 @@ fn interference(known: &Entry) -> MirrorError {
     MirrorError::Interference(format!("./{}{cause}", shown(&known.path())))
 }
 
-/// Returns the attributes of a file. Fails unless it is as the snapshot has it, apart from so many renames.
-async fn check_unchanged(place: &Dir, known: &Entry, renames: u64) -> Result<Attr> {
+/// Returns the attributes of a file. Fails unless they are as the snapshot has them, apart from so many renames.
+async fn check_attributes(place: &Dir, known: &Entry, renames: u64) -> Result<Attr> {
     let found = Entry::of(place).await?;
-    let facts = |it: &Attr| (it.kind, it.birth_time, it.size, it.mtime, permissions(it));
-    let is_unchanged = match known.listed.content {
+    let facts = |it: &Attr| (it.kind, it.birth_time, it.size, it.mtime, it.digest, permissions(it));
+    let is_unchanged = match known.own_version() {
         _ if known.has_writer() || facts(&found.attr) != facts(&known.attr) => false,
-        // The round itself changes the version of a file with several names.
-        Some(id) if id.ino == found.attr.ino && known.attr.nlink == 1 => found.attr.version <= id.version + renames,
-        _ => {
+        Some(version) => found.attr.version <= version + renames,
+        None => {
             try_join(found.load_details(), known.load_details()).await?;
             found.has_permissions_of(known)
         }
@@ -63,24 +66,52 @@ async fn check_unchanged(place: &Dir, known: &Entry, renames: u64) -> Result<Att
     if is_unchanged { Ok(found.attr) } else { Err(interference(known)) }
 }
 
-/// Gives a file that keeps its content the wanted attributes.
+/// Gives a file that keeps its content the wanted attributes. The confirmation of the round finds a write in between.
 pub(crate) async fn change_attributes(dir: &Dir, present: &Entry, wanted: &Entry) -> Result<()> {
-    let before = check_unchanged(&dir.below(present.name()), present, 0).await?;
-    let after = set_attributes(&dir.child(present.name(), before.ino), Some(present), wanted).await?;
-    // The new time would hide a write in between. The next attempt compares the bytes.
-    if after.version > before.version + 1 { Err(interference(present)) } else { Ok(()) }
+    let found = check_attributes(&dir.below(present.name()), present, 0).await?;
+    set_attributes(&dir.child(present.name(), found.ino), Some(present), wanted).await
 }
 
 /// Takes the name from a file, and removes the file unless somebody has changed it. With `Exchange`, the file at `aside`
 /// gets the name in the same step.
-pub(crate) async fn remove_file(place: &Dir, aside: &Dir, known: &Entry, mode: RenameMode) -> Result<()> {
+pub(crate) async fn remove_file(
+    transfer: &Transfer,
+    [place, aside]: [&Dir; 2],
+    (known, proof): (&Entry, Proof),
+    mode: RenameMode,
+) -> Result<()> {
     // A check under the old name would miss a write between the check and the removal.
     rename(place, aside, mode).await?;
-    if let Err(error) = check_unchanged(aside, known, 1).await {
-        rename(aside, place, mode).await?;
-        return Err(error);
+    let removing = async {
+        let found = check_attributes(aside, known, 1).await?;
+        if let Proof::Hash(hash) = proof
+            && transfer.hash(&Box::pin(aside.open_file()).await?).await? != hash
+        {
+            return Err(interference(known));
+        }
+        // A handle can still write. A file with other names keeps such a write, and the round changes its version.
+        let condition = (known.attr.nlink == 1).then(|| Condition::tagged(found.tag()).into());
+        match request!(aside, Unlink, UnlinkRequest { condition }) {
+            Err(error) if error.errno() == Some(Errno::ECANCELED) => Err(interference(known)),
+            outcome => Ok(outcome),
+        }
+    };
+    match removing.await {
+        Ok(unlinked) => unlinked.map(drop),
+        Err(error) => rename(aside, place, mode).await.and(Err(error)),
     }
-    request!(aside, Unlink, UnlinkRequest {}).map(drop)
+}
+
+/// Returns true if the copies below a directory get [seals](Entry::seal). Release 0.4 stores none.
+pub(crate) fn has_seals(dir: &Dir) -> bool {
+    dir.client().map().supports(Feature::Puts)
+}
+
+async fn put(place: &Dir, content: Content, digest: Digest) -> Result<Option<Attr>> {
+    let condition = Some(Condition::ABSENT);
+    let content = Some(content);
+    Ok(request!(place, PutFile, PutFileRequest { content, mode: UNFINISHED_MODE, digest: Some(digest), condition })?
+        .attr)
 }
 
 pub(crate) async fn remove_dir(place: &Dir) -> Result<()> {
@@ -100,9 +131,12 @@ async fn without_acls(dir: &Dir, name: &[u8], created: Option<Attr>) -> Result<D
 }
 
 /// Creates a directory that only root may enter.
-pub(crate) async fn create_dir(dir: &Dir, name: &[u8]) -> Result<Dir> {
-    let created = request!(&dir.below(name), Mkdir, MkdirRequest { mode: UNFINISHED_MODE })?;
-    without_acls(dir, name, created.attr).await
+pub(crate) async fn create_dir(dir: &Dir, name: &[u8], digest: Option<Digest>) -> Result<Dir> {
+    let created = match digest.filter(|_| has_seals(dir)) {
+        Some(digest) => put(&dir.below(name), Content::Directory(true), digest).await?,
+        None => request!(&dir.below(name), Mkdir, MkdirRequest { mode: UNFINISHED_MODE })?.attr,
+    };
+    without_acls(dir, name, created).await
 }
 
 /// Creates the copy of an entry that is no directory. No name ever shows a part of its content. Returns its number.
@@ -140,13 +174,26 @@ async fn create_small(transfer: &Transfer, place: &Dir, wanted: &Entry) -> Resul
         None => Box::pin(wanted.open().await?.read_at(0, size as usize)).await?,
     };
     let flags = OpenFlag::Create as u32 | OpenFlag::Exclusive as u32;
-    let created = request!(place, WriteFile, WriteFileRequest { flags, mode: UNFINISHED_MODE, data })?;
+    let created = match has_seals(place) {
+        true => put(place, Content::Data(data), wanted.seal()).await?,
+        false => request!(place, WriteFile, WriteFileRequest { flags, mode: UNFINISHED_MODE, data })?.attr,
+    };
     count(&transfer.counters.sent_bytes, size);
-    Ok(created.attr)
+    Ok(created)
 }
 
 /// Copies a file that gets its name only when it is complete (R98).
 async fn create_large(transfer: &Transfer, dir: &Dir, name: &[u8], wanted: &Entry) -> Result<u64> {
+    loop {
+        match try_create_large(transfer, dir, name, wanted).await {
+            // The directory has moved to another subtree during the copy.
+            Err(error) if error.errno() == Some(Errno::EXDEV) => {}
+            outcome => return outcome,
+        }
+    }
+}
+
+async fn try_create_large(transfer: &Transfer, dir: &Dir, name: &[u8], wanted: &Entry) -> Result<u64> {
     let _turn = transfer.turn_for_large(wanted.attr.size).await;
     let place = &dir.below(name);
     let shown_dir = dir.clone().shown_as(dir.below(wanted.name()).shown_path());
@@ -157,7 +204,10 @@ async fn create_large(transfer: &Transfer, dir: &Dir, name: &[u8], wanted: &Entr
         file.set_len(wanted.attr.size).await?;
     }
     set_attributes(&inode, None, wanted).await?;
-    link(inode.ino(), place).await?;
+    match has_seals(dir) {
+        true => put(place, Content::Unnamed(inode.ino()), wanted.seal()).await.map(drop)?,
+        false => link(inode.ino(), place).await?,
+    }
     file.close().await?;
     Ok(inode.ino())
 }
@@ -167,8 +217,7 @@ pub(crate) async fn set_times(inode: &Dir, wanted: &Attr) -> Result<()> {
 }
 
 /// Gives an inode the wanted attributes, as far as they differ from the `present` ones. A new inode has none.
-/// Returns the inode after the first change.
-pub(crate) async fn set_attributes(inode: &Dir, present: Option<&Entry>, wanted: &Entry) -> Result<Attr> {
+pub(crate) async fn set_attributes(inode: &Dir, present: Option<&Entry>, wanted: &Entry) -> Result<()> {
     let old = present.map_or(&[][..], |present| &present.details().xattrs);
     let new = &wanted.details().xattrs[..];
     let access = |xattrs: &[Xattr]| xattrs.iter().find(|xattr| xattr.name == acl::ACCESS_XATTR).cloned();
@@ -178,7 +227,7 @@ pub(crate) async fn set_attributes(inode: &Dir, present: Option<&Entry>, wanted:
     // 1. The narrowed mode allows nobody more than the ACL that follows (R101).
     let Attr { uid, gid, mode, atime, mtime, .. } = wanted.attr;
     let [uid, gid, mode] = if sets_owner { [uid, gid, mode].map(Some) } else { [None; 3] };
-    let changed = request!(inode, SetAttr, SetAttrRequest { uid, gid, mode, atime: Some(atime), mtime: Some(mtime) })?;
+    request!(inode, SetAttr, SetAttrRequest { uid, gid, mode, atime: Some(atime), mtime: Some(mtime) })?;
 
     // 2. The old values go first, because all values of an inode share a limit.
     let is_removed = |xattr: &Xattr| sets_owner && xattr.name == CAPABILITY_XATTR && !wanted.is_dir();
@@ -189,5 +238,5 @@ pub(crate) async fn set_attributes(inode: &Dir, present: Option<&Entry>, wanted:
     for Xattr { name, value } in new.iter().filter(|xattr| !old.contains(xattr) || is_altered(xattr)).cloned() {
         request!(inode, SetXattr, SetXattrRequest { name, value, mode: XattrMode::Set.into() })?;
     }
-    changed.attr.ok_or_else(wrong_answer)
+    Ok(())
 }

@@ -13,7 +13,6 @@ use crate::end::{End, Snapshots};
 use crate::entry::Entry;
 use crate::error::{MirrorError, Refusal, Result};
 use crate::history::History;
-use crate::listing::Listings;
 use crate::lock::Lock;
 use crate::own_names::OwnNames;
 use crate::plan::{Discard, Plan, Situation, check_losses, is_promotion};
@@ -85,19 +84,6 @@ async fn look_at(source: &End, target: &End) -> Result<Situation> {
         are_unchecked: maps.each_ref().map(|map| map.supports(Feature::Repairs) && map.has_unchecked_loss()),
         now_millis: now_millis(),
     })
-}
-
-/// Returns the ctime of the newest work directory that earlier attempts have left in a top directory.
-async fn last_heartbeat(top: &Entry, own_names: &OwnNames) -> Result<i64> {
-    let prefix = own_names.prefix();
-    let mut listing = Listings::new([Some(top.place())], None).after(&prefix);
-    let mut last = 0;
-    while let Some((_, [Some(entry)])) = listing.next().await?.filter(|(name, _)| name.starts_with(&prefix)) {
-        if entry.is_dir() {
-            last = last.max(entry.attr.ctime);
-        }
-    }
-    Ok(last)
 }
 
 /// Removes old states that a directory has got from a mirror. `newest` is a state that has just become complete.
@@ -206,9 +192,7 @@ impl Mirror {
         let surveying = async {
             let mut comparison = self.compare(situation, plan, wanted, start).await?;
             let expected = match situation.target.find(unfinished) {
-                Some(first) => {
-                    Expected::Interrupted(first.created..=last_heartbeat(&comparison.target.now, own_names).await?)
-                }
+                Some(_) => Expected::Interrupted,
                 None if discards => Expected::Anything,
                 None => Expected::Nothing,
             };

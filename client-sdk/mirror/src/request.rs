@@ -14,7 +14,7 @@ macro_rules! request {
         #[allow(clippy::needless_update, reason = "some callers name all fields")]
         let request =
             pando_proto::mds::$request { caller, target: Some(target), $($field $(: $value)?,)* ..Default::default() };
-        match Box::pin(place.request(pando_proto::mds::operation::Op::$name(request))).await {
+        match Box::pin(place.request(pando_proto::mds::operation::Op::$name(request.into()))).await {
             Ok(pando_proto::mds::operation_result::Result::$name(answer)) => Ok(answer),
             Ok(_) => Err($crate::request::wrong_answer()),
             Err(error) => Err($crate::error::MirrorError::Call(error)),

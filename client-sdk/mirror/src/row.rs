@@ -10,7 +10,7 @@ use crate::entry::{Entry, permissions};
 use crate::error::Result;
 use crate::history::Entries;
 use crate::moves::Move;
-use crate::own_names::{OwnNames, is_unfinished};
+use crate::own_names::is_unfinished;
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -70,14 +70,13 @@ impl Row {
         }
     }
 
-    /// Returns true if an interrupted round can have left the target so.
-    pub fn is_explained(&self, has_equal_contents: bool, own_names: &OwnNames) -> bool {
+    /// Returns true if an interrupted round can have left the target so, apart from its temporary names.
+    pub fn is_explained(&self, has_equal_contents: bool) -> bool {
         let base = self.target.base.as_deref();
         match (self.source.now.as_deref(), self.target.now.as_deref()) {
-            (None, None) => true,
+            (None, present) => present.is_none(),
             // A directory and a file cannot replace each other in one step.
             (Some(wanted), None) => base.is_none_or(|base| base.is_dir() != wanted.is_dir()),
-            (None, Some(present)) => own_names.is_leftover(present),
             (Some(wanted), Some(present)) => {
                 has_equal_contents && (self.has_equal_attributes() || is_on_the_way(base, present, wanted))
             }

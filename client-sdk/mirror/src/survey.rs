@@ -2,7 +2,6 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 
 use pando_mds_core::snapshots::Changes;
 use pando_proto::snapshots::DIRECTORY;
@@ -24,8 +23,8 @@ const MAX_INCOMPLETE_FILES: usize = 100_000;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Expected {
     Nothing,
-    /// The changes of an interrupted round. A file that was made and last changed within these times is from it.
-    Interrupted(RangeInclusive<i64>),
+    /// The changes of an interrupted round.
+    Interrupted,
     /// Any changes, because a snapshot keeps them.
     Anything,
     /// The changes of a whole round.
@@ -163,19 +162,14 @@ impl<'a> Pass<'a> {
     /// Returns true if both ends have the same content. Reads the bytes if the entries do not show that.
     async fn compare_contents(&self, row: &Row) -> Result<bool> {
         let Some((wanted, present)) = row.both() else { return Ok(false) };
-        let is_as_sent = |times: &RangeInclusive<i64>| {
-            [present.attr.birth_time, present.attr.ctime].iter().all(|time| times.contains(time))
-                && row.has_equal_attributes()
-        };
         let other = match (row.contents(), &self.survey.expected) {
             (Contents::Unequal, _) => return Ok(false),
             _ if self.survey.verifies && wanted.bytes() > 0 => present,
             (Contents::Equal, _) | (Contents::DoubtAtSource, Expected::Finished) => return Ok(true),
             (Contents::DoubtAtSource, _) => row.source.base.as_deref().unwrap_or(present),
-            _ if present.has_writer() => present,
-            // The round has sent or compared each file that the source has changed.
-            (_, Expected::Finished) if !row.source.are(Entry::has_known_bytes_of) => return Ok(true),
-            (_, Expected::Interrupted(times)) if is_as_sent(times) => return Ok(true),
+            (_, Expected::Finished | Expected::Interrupted) if present.attr.digest == Some(wanted.seal()) => {
+                return Ok(true);
+            }
             (Contents::DoubtAtTarget, _) => present,
         };
         let is_equal = Box::pin(self.survey.transfer.are_equal(wanted, other)).await?;
@@ -189,10 +183,15 @@ impl<'a> Pass<'a> {
         let is_repeated = match self.survey.expected {
             Expected::Anything | Expected::Finished => return Ok(()),
             Expected::Nothing => false,
-            Expected::Interrupted(_) => true,
+            Expected::Interrupted => true,
         };
         let is_renamed = row.moved.as_ref().is_some_and(|it| it.is_by_target && !(is_repeated && it.is_by_source));
-        if !is_renamed && is_repeated && row.is_explained(has_equal_contents, self.survey.own_names) {
+        let is_explained = match (&row.source.now, &row.target.now) {
+            _ if is_renamed || !is_repeated => false,
+            (None, Some(present)) => self.survey.own_names.is_leftover(self.survey.transfer, present).await?,
+            _ => row.is_explained(has_equal_contents),
+        };
+        if is_explained {
             return Ok(());
         }
         let note = |sign, entry: &Entry| self.findings.borrow_mut().unexpected.add(sign, &entry.path());

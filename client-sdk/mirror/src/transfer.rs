@@ -11,6 +11,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_client::File;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::entry::Entry;
 use crate::error::Result;
@@ -135,6 +136,33 @@ impl Transfer {
             reserved
         };
         Ok(one.has_same_bytes(&other, self.piece_bytes(), admit).await?)
+    }
+
+    /// Returns a hash of the bytes of a file. It does not depend on the places of holes.
+    pub async fn hash(&self, file: &File) -> Result<u64> {
+        let piece_bytes = self.piece_bytes();
+        let size = file.last_metadata()?.len();
+        let mut pieces = Vec::from_iter(
+            Box::pin(file.data_ranges())
+                .await?
+                .into_iter()
+                .flat_map(|it| it.start / piece_bytes..it.end.div_ceil(piece_bytes)),
+        );
+        pieces.dedup();
+        let mut hash = 0;
+        for start in pieces.into_iter().map(|piece| piece * piece_bytes) {
+            let length = piece_bytes.min(size.saturating_sub(start));
+            let _reserved = self.reserve(length).await;
+            self.pace(length).await;
+            count(&self.counters.compared_bytes, length);
+            let data = Box::pin(file.read_at(start, length as usize)).await?;
+            for (at, block) in (start..).step_by(BLOCK_BYTES).zip(data.chunks(BLOCK_BYTES)) {
+                if *block != [0; BLOCK_BYTES][..block.len()] {
+                    hash = xxh3_64_with_seed(block, hash ^ at);
+                }
+            }
+        }
+        Ok(hash)
     }
 
     /// Copies the data of a file to a new one. Returns the end of the last write.

@@ -9,7 +9,6 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -24,7 +23,7 @@ use crate::error::{MirrorError, Result};
 use crate::links::has_links;
 use crate::listing::{Listings, walk};
 use crate::living;
-use crate::own_names::OwnNames;
+use crate::own_names::{OwnNames, Proof};
 use crate::request::{request, stat};
 use crate::row::Row;
 use crate::survey::Findings;
@@ -35,8 +34,6 @@ const PARALLEL_TREES: usize = 32;
 const PARALLEL_CHANGES: usize = 128;
 /// The entries of new directories that are in memory with their bodies.
 const LISTED_BODIES: usize = 4096;
-/// The time between two changes of the work directory. Its ctime shows the next attempt when this one has ended.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A directory that has its name at the target, and awaits its entries.
 struct Visit<'a> {
@@ -83,7 +80,7 @@ pub(crate) async fn update(
         return Ok(());
     }
     let needs_work_dir = comparison.moves.at_target.keys().any(|ino| !findings.departures.contains_key(ino));
-    let work_dir = match living::create_dir(top, &own_names.work_dir()).await {
+    let work_dir = match living::create_dir(top, &own_names.work_dir(), None).await {
         // The ctime of the top shows the next attempt that this one has begun.
         Err(error) if error.lacks_space() && !needs_work_dir => {
             request!(top, SetAttr, SetAttrRequest { mtime_now: true }).map(|_| None)?
@@ -103,11 +100,7 @@ pub(crate) async fn update(
         removals: Semaphore::new(PARALLEL_TREES),
         no_space: RefCell::default(),
     };
-    let outcome = tokio::select! {
-        biased;
-        outcome = Box::pin(update.run(top)) => outcome,
-        () = update.beat() => unreachable!("the heartbeat never ends"),
-    };
+    let outcome = Box::pin(update.run(top)).await;
     // No read of a snapshot gives these errors.
     outcome.map_err(|error| match error.errno() {
         Some(Errno::ENOENT | Errno::EEXIST | Errno::ENOTEMPTY | Errno::ENOTDIR) => {
@@ -136,16 +129,6 @@ impl<'a> Update<'a> {
             living::remove_dir(&top.below(&self.own_names.work_dir())).await?;
         }
         living::set_times(top, &self.comparison.source.now.attr).await
-    }
-
-    async fn beat(&self) {
-        loop {
-            if let Some(dir) = &self.work_dir {
-                // Without the change, the next attempt only compares more bytes.
-                let _ = request!(dir, SetAttr, SetAttrRequest { mtime_now: true });
-            }
-            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-        }
     }
 
     /// Finds the inodes that get further names, while their paths are still those of the snapshot.
@@ -266,6 +249,7 @@ impl<'a> Update<'a> {
 
     async fn settle_dir(&self, parent: &Dir, name: &Bytes, row: Row) -> Result<Option<Visit<'a>>> {
         let mut dir = parent.below(name);
+        let digest = row.source.now.as_ref().and_then(|wanted| wanted.attr.digest);
         match row.target.now.as_deref().filter(|present| present.is_dir()) {
             Some(present) => {
                 // All directories above have their final places, so the rename cannot form a cycle.
@@ -273,7 +257,7 @@ impl<'a> Update<'a> {
                     living::rename(&from, &dir, RenameMode::NoReplace).await?;
                 }
             }
-            None => match self.if_space(living::create_dir(parent, name)).await? {
+            None => match self.if_space(living::create_dir(parent, name, digest)).await? {
                 Some(created) => dir = created,
                 None => return Ok(None),
             },
@@ -309,8 +293,13 @@ impl<'a> Update<'a> {
     /// Creates a file or a link. One that replaces a file takes its name in one step.
     async fn replace_file(&self, dir: &Dir, present: Option<&Entry>, wanted: &Entry) -> Result<()> {
         wanted.load_details().await?;
-        let name =
-            &present.map_or_else(|| wanted.name().clone(), |present| self.own_names.for_files(&[present, wanted]));
+        let mut name = wanted.name().clone();
+        let mut replaced = None;
+        if let Some(present) = present {
+            let known = *replaced.insert((present, Proof::of(self.transfer, present).await?));
+            name = self.own_names.for_files(&[known, (wanted, self.proof_of_copy(dir, wanted).await?)]);
+        }
+        let name = &name;
         let inode = match wanted.is_linked() {
             true => Rc::clone(self.inodes.borrow_mut().entry(wanted.attr.ino).or_default()),
             false => Rc::default(),
@@ -324,18 +313,30 @@ impl<'a> Update<'a> {
         if !is_created {
             living::link(ino, &dir.below(name)).await?;
         }
-        if let Some(present) = present {
-            living::remove_file(&dir.below(wanted.name()), &dir.below(name), present, RenameMode::Exchange).await?;
+        if let Some(known) = replaced {
+            let places = [&dir.below(wanted.name()), &dir.below(name)];
+            living::remove_file(self.transfer, places, known, RenameMode::Exchange).await?;
         }
         count(&self.transfer.counters.sent_files, 1);
         Ok(())
     }
 
+    /// Returns the proof that the target's file will have for a file of the source.
+    async fn proof_of_copy(&self, dir: &Dir, wanted: &Entry) -> Result<Proof> {
+        let is_kept = self.findings.links.kept.contains_key(&wanted.attr.ino);
+        match wanted.bytes() {
+            0 => Ok(Proof::Empty),
+            _ if living::has_seals(dir) && !is_kept => Ok(Proof::Digest(wanted.seal())),
+            _ => Proof::by_reading(self.transfer, wanted).await,
+        }
+    }
+
     async fn remove_file(&self, dir: &Dir, present: &Entry) -> Result<()> {
         let work = || async {
             self.transfer.pace(NAME_BYTES).await;
-            let aside = dir.below(&self.own_names.for_files(&[present]));
-            living::remove_file(&dir.below(present.name()), &aside, present, RenameMode::NoReplace).await
+            let known = (present, Proof::of(self.transfer, present).await?);
+            let places = [&dir.below(present.name()), &dir.below(&self.own_names.for_files(&[known]))];
+            living::remove_file(self.transfer, places, known, RenameMode::NoReplace).await
         };
         self.transfer.for_name(work).await
     }

@@ -71,7 +71,9 @@ async fn r145_a_write_without_its_report_shows_in_a_diff_a_round_and_a_promotion
     assert_eq!(a.diff(before.path_in("/d"), "/d").await.unwrap(), []);
     // The write gets no further step after it has reached the object.
     let mut write = Box::pin(file.write_at(0, [2]));
+    let began = std::time::Instant::now();
     while a.read("/d/large").await.unwrap()[0] == 1 && write.as_mut().now_or_never().is_none() {
+        assert!(began.elapsed() < Duration::from_secs(60));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(a.diff(before.path_in("/d"), "/d").await.unwrap().len(), 1);
@@ -187,6 +189,50 @@ async fn r147_a_write_after_the_survey_is_not_replaced_and_enters_no_state() {
         assert_eq!(&a.listed_changes(&b).await[2..], written);
         assert_eq!(b.read(format!("/d/{written}")).await.unwrap(), content);
         assert_eq!(b.snapshot_names().await.iter().filter(|name| name.starts_with("mirror-")).count(), 1);
+    }
+}
+
+/// The round stops after each number of its steps. A rewrite then meets the old file or the new one.
+#[tokio::test]
+async fn r147_a_rewrite_at_any_moment_of_a_round_stays_and_enters_no_state() {
+    let (a, b) = sites("").await;
+    for case in 0.. {
+        let steps = case / 2;
+        let is_killed = case % 2 == 1;
+        let size = [100, 9000][case / 2 % 2];
+        // Each third file at the target has two names and no seal.
+        a.write("/d/file", vec![0; size]).await.unwrap();
+        a.mirror_with(&b, discarding()).await;
+        if case % 3 == 0 {
+            b.write("/d/file", vec![0; size]).await.unwrap();
+            a.mirror_with(&b, discarding()).await;
+            b.hard_link("/d/file", "/twin").await.unwrap();
+        }
+        a.write("/d/file", vec![10; size]).await.unwrap();
+        let options = Options { bytes_per_second: Some(1 << 30), ..Options::default() };
+        let run = async |mirror: &mut Mirror| {
+            let mut round = Box::pin(mirror.round());
+            until(&mut round, || options.counters.found_files.load(Relaxed) > 0).await;
+            let stop_after = |mut steps: usize| move || steps.checked_sub(1).map(|left| steps = left).is_none();
+            until(&mut round, stop_after(steps)).await;
+            let is_last = options.counters.sent_files.load(Relaxed) > 0;
+            b.rewrite("/d/file").await.unwrap();
+            let outcome = until(&mut round, stop_after(if is_killed { 1 + case % 5 } else { usize::MAX })).await;
+            if let Some(Ok(round)) = outcome {
+                a.check_state(&b, &round).await;
+            }
+            Ok(is_last)
+        };
+        let is_last = a.with_mirror(&b, options.clone(), run).await.unwrap();
+        let _ = b.remove_file("/twin").await;
+        let mut outcome = a.round(&b, Options::default()).await;
+        if !matches!(outcome, Err(MirrorError::Refused(_))) {
+            outcome = a.round(&b, Options::default()).await;
+        }
+        assert!(matches!(outcome, Err(MirrorError::Refused(Refusal::Changed(_)))), "{case}: {outcome:?}");
+        if is_last && size > 100 && is_killed {
+            break;
+        }
     }
 }
 
