@@ -13,6 +13,7 @@ mod pool;
 mod quota;
 #[cfg(test)]
 mod reference;
+pub mod s3;
 mod scrub;
 mod security;
 mod setting;
@@ -178,6 +179,9 @@ pub enum Command {
     /// Keep a copy of a directory in another cluster, and take it over after a disaster.
     #[command(subcommand)]
     Mirror(MirrorCommand),
+    /// Serve files to S3 clients: a bucket is a directory, and a key is a path.
+    #[command(subcommand)]
+    S3(s3::S3Command),
     /// Carry settings, users, rights, quotas, trashes and schedules to another cluster.
     #[command(subcommand)]
     Config(ConfigCommand),

@@ -55,6 +55,10 @@ pub enum Failure {
 }
 
 impl Failure {
+    pub fn without_gateway() -> Self {
+        Self::Usage("this program has no S3 gateway: build it with `cargo build --release --features s3`".to_owned())
+    }
+
     pub fn local(what: impl AsRef<Path>, error: &io::Error) -> Self {
         let what = output::shown(what.as_ref().as_os_str().as_encoded_bytes());
         Self::Local(format!("{what}: {error}"))

@@ -150,6 +150,7 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Clone(args) => session.with_client(verbs::clone::run, &args).await,
         Command::Backup(args) => session.with_client(verbs::backup::run, &args).await,
         Command::Mirror(command) => verbs::mirror::run(session, command).await,
+        Command::S3(command) => verbs::s3::run(session, command).await,
         Command::Config(command) => verbs::config::run(session, command).await,
         Command::Find(args) => session.with_client(verbs::find::run, &args).await,
         Command::Xattr(command) => session.with_client(verbs::xattr::run, &command).await,
@@ -186,6 +187,7 @@ fn log_to_stderr(command: &Command, verbose: bool) {
         // The end of a backup or a job may close the mount before the answer to a read-ahead.
         (Command::Backup(_) | Command::Run(_), false) => "warn,fuser=error,fuser::reply=off",
         (Command::Mirror(_), false) => "error,pando_mirror=warn",
+        (Command::S3(_), false) => "warn",
         (Command::Csi(_), false) => "warn,pando_csi=info",
         _ => "error",
     };

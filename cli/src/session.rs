@@ -109,12 +109,15 @@ impl Session {
     }
 
     fn builder(&self) -> Result<ClientBuilder, Failure> {
-        Ok(Client::builder(self.mons.as_slice())
-            .net(self.net()?)
+        Ok(self.builder_without_credential().net(self.net()?))
+    }
+
+    pub fn builder_without_credential(&self) -> ClientBuilder {
+        Client::builder(self.mons.as_slice())
             .user(self.uid, self.gid, [])
             .reduced_map(true)
             .deadline(self.call_limit())
-            .connect_limit(self.connect_limit()))
+            .connect_limit(self.connect_limit())
     }
 
     /// Connects to the mons only, without a session.

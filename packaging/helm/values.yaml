@@ -44,7 +44,18 @@ diskCache:
   path: ""
   size: 10Gi
 
+# S3 gateways behind the service RELEASE-s3, on port 7280 (docs/s3.md).
+s3:
+  # A secret with the files of `pando s3 key add`. "" runs no gateway.
+  keys: ""
+  # A secret of the type kubernetes.io/tls. "" means plain HTTP.
+  tls: ""
+  # The directory of the cluster that holds the buckets.
+  root: /buckets
+  replicas: 2
+
 resources:
+  s3: {requests: {cpu: 100m, memory: 256Mi}}
   controller: {requests: {cpu: 10m, memory: 64Mi}}
   node: {requests: {cpu: 10m, memory: 32Mi}}
   # Each mounted volume needs about 256 MiB for its cache. Set no limit for memory: the kernel would end mounts there.

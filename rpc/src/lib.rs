@@ -64,6 +64,7 @@ pub use hold_open::HoldOpenNet;
 pub use log::log_to_stderr;
 pub use net::{BoxIo, Listener, Net, TcpNet};
 pub use parallel_walk::ParallelWalk;
+pub use rate_limited_log::RateLimitedLog;
 pub use rough_duration::rough_duration;
 #[cfg(feature = "server")]
 pub use server::{

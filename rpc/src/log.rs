@@ -77,10 +77,16 @@ pub fn log_to_stderr(default: &'static str) {
     let (targets, refused) = targets(std::env::var(VARIABLE).ok().as_deref(), default);
     let output = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(Output(Level::INFO));
     // Tests of one process may call this several times. The first call counts.
-    let _ = tracing_subscriber::registry().with(output).with(targets).try_init();
+    let _ = tracing_subscriber::registry().with(output).with(without_secrets(targets)).try_init();
     if let Some(error) = refused {
         tracing::warn!("{VARIABLE} is ignored, use a list such as `info,pando_mds=debug`: {error}");
     }
+}
+
+/// Silences the library of the S3 gateway, which logs valid signatures. A longer target would overrule a shorter one.
+fn without_secrets(targets: Targets) -> Targets {
+    let named = targets.iter().map(|(target, _)| target).filter(|target| target.starts_with("s3s"));
+    targets.clone().with_targets(named.chain(["s3s"]).map(|target| (target, tracing::level_filters::LevelFilter::OFF)))
 }
 
 fn targets(chosen: Option<&str>, default: &str) -> (Targets, Option<String>) {
@@ -96,6 +102,13 @@ fn targets(chosen: Option<&str>, default: &str) -> (Targets, Option<String>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_variable_shows_the_signatures_of_s3_requests() {
+        for text in ["trace", "s3s=debug", "s3=debug", "info,s3s::ops=trace"] {
+            assert!(!without_secrets(targets(Some(text), "").0).would_enable("s3s::ops::signature", &Level::ERROR));
+        }
+    }
 
     #[test]
     fn the_variable_wins_unless_it_is_wrong() {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Counter of events, of which only some are logged.
-pub(crate) struct RateLimitedLog {
+pub struct RateLimitedLog {
     messages_per_interval: u32,
     /// The beginning of the present interval, and the number of its messages.
     interval: Option<(Instant, u32)>,
@@ -17,6 +17,7 @@ pub(crate) struct RateLimitedLog {
 }
 
 impl RateLimitedLog {
+    /// Allows so many messages in a minute.
     pub fn per_minute(messages: u32) -> Self {
         Self { messages_per_interval: messages, interval: None, times: 0 }
     }

@@ -7,6 +7,7 @@ mod guard;
 mod http_port;
 mod metered;
 mod peer;
+mod public_port;
 mod reflection;
 mod same_origin;
 
@@ -26,6 +27,7 @@ use guard::{Guard, Guarded};
 pub use http_port::{HttpCaller, HttpPort, HttpRefusal};
 pub use metered::{AnswerMemory, HeldMemory, StreamMemory};
 pub use peer::Peer;
+pub use public_port::PublicPort;
 
 use crate::net::{Listener, Net};
 use crate::{DataThreads, Shutdown};

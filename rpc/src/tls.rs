@@ -44,7 +44,7 @@ pub use self::authority::{Authority, DEFAULT_LIFETIME, Issued};
 use self::credential::Credential;
 pub use self::credential::{DAEMON_DNS_NAME, date, expiry_warning};
 use self::credential_file::CredentialFile;
-pub use self::credential_file::identity_in;
+pub use self::credential_file::{identity_in, read_secret};
 #[cfg(feature = "server")]
 pub(crate) use self::https::HttpsAcceptor;
 use self::trusted::{Trusted, wait_until};

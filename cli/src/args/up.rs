@@ -7,6 +7,7 @@ use pando_grammar::http::{CONSOLE_PORT, HttpFlags, HttpOptions};
 use pando_grammar::{path, size};
 use pando_local_cluster::{MAX_MDS, MIN_MDS_CACHE_BYTES};
 
+use super::s3;
 use super::size::parse_inline_limit;
 
 const DEFAULT_DATA: &str = "./pando-data";
@@ -60,6 +61,9 @@ pub struct UpArgs {
     /// Mount the file system on this local directory, too.
     #[arg(long, value_name = "DIR")]
     pub mount: Option<PathBuf>,
+    /// Serve the directories in /buckets to S3 clients, too, and print a key for this run [default: 127.0.0.1:7280].
+    #[arg(long, value_name = "HOST[:PORT]", num_args = 0..=1, default_missing_value = s3::DEFAULT_ADDRESS, value_parser = s3::parse_address)]
+    pub s3: Option<std::net::SocketAddr>,
     /// Admit only callers with a credential. The authority is in the data directory, which stays secured for good.
     #[arg(long)]
     pub secure: bool,

@@ -36,6 +36,8 @@ pub mod quota;
 pub mod rank;
 pub mod rm;
 pub mod run;
+#[cfg_attr(not(feature = "s3"), path = "s3/absent.rs")]
+pub mod s3;
 pub mod scrub;
 pub mod secure;
 pub mod session;

@@ -1,6 +1,6 @@
 //! `pando up`: a whole cluster in this process. When the cluster serves, one line of JSON is printed: `data` (a
 //! directory, or null if all data are temporary), `mons`, `mds`, `osds` (addresses), `console` (a URL without a ticket, or
-//! null), and `credential` (the file of an
+//! null), `s3` (the line of `pando s3 serve`, or null), and `credential` (the file of an
 //! administrator, or null if the cluster is not secured).
 
 mod demo;
@@ -23,7 +23,7 @@ use crate::interrupts::Interrupts;
 use crate::output;
 use crate::session::Session;
 use crate::verbs::pool::parse_store;
-use crate::verbs::{console, mount};
+use crate::verbs::{console, mount, s3};
 
 /// Time between two checks whether a daemon has ended by itself.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -31,6 +31,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
     let mut interrupts = Interrupts::watch()?;
     let options = options(&args)?;
+    if args.s3.is_some() && !cfg!(feature = "s3") {
+        return Err(Failure::without_gateway());
+    }
     // A new data directory would stay bound to a bucket that this process cannot use.
     for store in [&options.metadata_store, &options.data_store] {
         if let Some(Store::Bucket(url)) = store {
@@ -55,10 +58,19 @@ pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
             Err(failure) => outcome = Err(failure),
         }
     }
+    let mut gateway = None;
+    if let (Ok(()), Some(listen)) = (&outcome, args.s3) {
+        let session = Session::of_root(cluster.mon_addresses(), cluster.credential());
+        outcome = s3::Running::beside_cluster(&session, listen).await.map(|running| gateway = Some(running));
+    }
     if outcome.is_ok() {
         let first_mon = Session::of_root(cluster.mon_addresses()[..1].to_vec(), cluster.credential());
         let console = console::find(&first_mon).await.ok();
-        outcome = if json { json_line(&args, &cluster, console) } else { announce(&args, &cluster, console).await };
+        outcome = if json {
+            json_line(&args, &cluster, console, gateway.as_ref())
+        } else {
+            announce(&args, &cluster, console, gateway.as_ref()).await
+        };
     }
     if outcome.is_ok() {
         tokio::select! {
@@ -66,6 +78,9 @@ pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
             () = watch(&cluster) => {}
             ended = demo::run(&cluster), if args.demo => outcome = ended,
         }
+    }
+    if let Some(gateway) = gateway {
+        gateway.stop().await;
     }
     if let (Some(mount), Some(dir)) = (mounted, &args.mount)
         && let Err(error) = mount::unmount(mount, &mut interrupts).await
@@ -139,19 +154,30 @@ fn mds(cluster: &LocalCluster) -> Vec<String> {
     cluster.rank_addresses().values().map(ToString::to_string).collect()
 }
 
-fn json_line(args: &UpArgs, cluster: &LocalCluster, console: Option<OpenConsoleResponse>) -> Result<(), Failure> {
+fn json_line(
+    args: &UpArgs,
+    cluster: &LocalCluster,
+    console: Option<OpenConsoleResponse>,
+    gateway: Option<&s3::Running>,
+) -> Result<(), Failure> {
     let osds: Vec<_> = cluster.osd_addresses().values().map(ToString::to_string).collect();
     output::object(json!({
         "data": args.data().map(|data| output::shown(data.as_os_str().as_encoded_bytes())),
         "mons": cluster.mon_addresses(),
         "mds": mds(cluster),
         "osds": osds,
+        "s3": gateway.map(s3::Running::to_json),
         "console": console.map(|console| console.url),
         "credential": cluster.credential().map(|file| output::shown(file.as_os_str().as_encoded_bytes())),
     }))
 }
 
-async fn announce(args: &UpArgs, cluster: &LocalCluster, console: Option<OpenConsoleResponse>) -> Result<(), Failure> {
+async fn announce(
+    args: &UpArgs,
+    cluster: &LocalCluster,
+    console: Option<OpenConsoleResponse>,
+    gateway: Option<&s3::Running>,
+) -> Result<(), Failure> {
     let mons = cluster.mon_addresses().join(",");
     let mds = mds(cluster);
     let copies = match args.replicas() {
@@ -200,6 +226,7 @@ async fn announce(args: &UpArgs, cluster: &LocalCluster, console: Option<OpenCon
             output::line(format!("To watch subtrees move between ranks there, start `{pando} up --demo` instead."))?;
         }
     }
+    gateway.map_or(Ok(()), s3::Running::announce)?;
     output::line("In another terminal:")?;
     let mut transport = "-plaintext".to_owned();
     if let Some(file) = cluster.credential() {

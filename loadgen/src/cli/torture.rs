@@ -44,6 +44,9 @@ pub(super) struct TortureArgs {
     /// to be new.
     #[arg(long)]
     all_features: bool,
+    /// Runs two S3 gateways and their clients beside the load. Needs curl, and a `pando` with the feature `s3`.
+    #[arg(long)]
+    s3: bool,
     /// Gives each host disks for metadata and for data. The cluster then has at least 6 OSDs.
     #[arg(long)]
     mixed_disks: bool,
@@ -70,6 +73,7 @@ impl TortureArgs {
             data: self.data,
             is_secured: self.secure,
             has_all_features: self.all_features,
+            has_gateways: self.s3,
             holds_after_failure: self.hold,
         })
     }

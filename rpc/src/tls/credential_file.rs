@@ -74,7 +74,7 @@ fn check_mode(path: &Path, found: &Metadata) -> Result<(), String> {
 }
 
 /// Reads a file with a private key, or the directory of a secret.
-pub(super) fn read_secret(path: &Path) -> Result<Vec<u8>, String> {
+pub fn read_secret(path: &Path) -> Result<Vec<u8>, String> {
     let unreadable = |error: io::Error| match error.kind() {
         io::ErrorKind::NotFound => "does not exist: check the path; `pando secure` makes credentials".to_owned(),
         _ => format!("cannot be read ({error}): give the file to the user that runs this program"),

@@ -8,6 +8,7 @@
 //! | `history`, `journal` | decide whether the bytes of a read are right |
 //! | `monitor`, `status` | decide whether a wait, an error and an answer of `pando status` are right |
 //! | `teams`, `snapshots`, `admin` | give the load quotas, a trash, snapshots and clones, and check them |
+//! | `gateways` | run S3 clients beside the load, and check their objects |
 //!
 //! `loadgen torture` runs the test. This crate is internal to Pando: its interface may change in any release.
 
@@ -19,6 +20,7 @@ pub mod clients;
 mod cluster;
 mod disk;
 mod faults;
+mod gateways;
 mod history;
 mod journal;
 mod messages;
@@ -67,6 +69,8 @@ pub struct Options {
     pub is_secured: bool,
     /// ACLs, shared copies, a chain of clones, a schedule, backups and `fsck` run beside the load.
     pub has_all_features: bool,
+    /// Two S3 gateways and their clients run beside the load.
+    pub has_gateways: bool,
     /// Each OSD holds only metadata, or only data.
     pub has_mixed_disks: bool,
     /// The setting `compression` changes between the faults.

@@ -17,6 +17,7 @@ use super::Options;
 use super::all_features::AllFeatures;
 use super::cluster::{Cluster, distribute_directories, mon_addresses};
 use super::faults::ActiveFault;
+use super::gateways::Gateways;
 use super::messages::{self, CLIENTS, Order, Setup};
 use super::monitor::Monitor;
 use super::sandbox::child_command;
@@ -110,6 +111,8 @@ pub struct Run<'a> {
     snapshots: Option<Snapshots>,
     /// `None` unless the options ask for all features.
     all_features: Option<AllFeatures>,
+    /// `None` unless the options ask for S3, and after the load.
+    gateways: Option<Gateways>,
 }
 
 impl<'a> Run<'a> {
@@ -120,6 +123,7 @@ impl<'a> Run<'a> {
         let snapshots = Snapshots::set_up(&options.programs.admin, dir)?;
         let set_up = || AllFeatures::set_up(&options.programs.admin, cluster.mount_points(), dir);
         let all_features = options.has_all_features.then(set_up).transpose()?;
+        let gateways = options.has_gateways.then(|| Gateways::start(options, &cluster, dir)).transpose()?;
         let mut command = child_command(std::env::current_exe()?, None);
         command.arg("torture-clients").stderr(cluster.open_log("clients")?);
         let (clients, mut orders, events) = Program::start_with_pipes(&mut command)?;
@@ -154,6 +158,7 @@ impl<'a> Run<'a> {
             teams,
             snapshots,
             all_features,
+            gateways,
         })
     }
 
@@ -209,6 +214,7 @@ impl<'a> Run<'a> {
             self.use_teams("trash and quota", |teams| teams.check(fills_disk))?;
             self.use_snapshots("a snapshot and its clone", Snapshots::check)?;
             self.use_all_features("clones, backup and fsck", AllFeatures::check)?;
+            self.check_gateways()?;
         }
         self.wait_until(|run| run.shared.now() >= end)
     }
@@ -230,6 +236,14 @@ impl<'a> Run<'a> {
     ) -> Result<(), Abort> {
         let outcome = self.all_features.as_mut().map_or(Ok(()), step);
         outcome.map_err(|error| self.fail(subject, "success", format!("{error:#}")))
+    }
+
+    fn check_gateways(&mut self) -> Result<(), Abort> {
+        let Some(gateways) = &mut self.gateways else { return Ok(()) };
+        let calls =
+            gateways.check(&self.cluster).map_err(|error| self.fail("S3", "right objects", format!("{error:#}")))?;
+        self.shared.announce(&format!("S3 clients have made {calls} right calls"));
+        Ok(())
     }
 
     /// Waits until a client writes, so that a fault meets unsent changes. The wait ends earlier if the client is idle.
@@ -302,6 +316,8 @@ impl<'a> Run<'a> {
         if self.options.faults.contains(&FaultKind::Kill) {
             self.cause_fault(Fault::Kill(self.cluster.daemons()), Duration::ZERO)?;
         }
+        self.check_gateways()?;
+        self.gateways = None;
         self.shared.announce("each client reads all files");
         self.give_order(Order::Verify)?;
         self.wait_for_recovery(false)?;

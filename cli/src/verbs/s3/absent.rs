@@ -1,0 +1,32 @@
+//! `pando s3` in a program without the cargo feature `s3`.
+
+use std::net::SocketAddr;
+
+use crate::args::s3::S3Command;
+use crate::failure::Failure;
+use crate::session::Session;
+
+/// A gateway, which this program cannot have.
+pub enum Running {}
+
+pub async fn run(_session: &Session, _command: S3Command) -> Result<(), Failure> {
+    Err(Failure::without_gateway())
+}
+
+impl Running {
+    pub async fn beside_cluster(_session: &Session, _listen: SocketAddr) -> Result<Self, Failure> {
+        Err(Failure::without_gateway())
+    }
+
+    pub fn to_json(&self) -> serde_json::Value {
+        match *self {}
+    }
+
+    pub fn announce(&self) -> Result<(), Failure> {
+        match *self {}
+    }
+
+    pub async fn stop(self) {
+        match self {}
+    }
+}

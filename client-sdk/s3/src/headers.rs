@@ -1,0 +1,96 @@
+//! [`Headers`]: the headers that an object or an upload keeps in its extended attribute.
+
+use std::collections::BTreeMap;
+
+use pando_client::{Digest, PutOptions};
+
+use crate::error::{Code, Result};
+
+/// The extended attribute. It has a line `name: value` for each header.
+pub(crate) const XATTR: &str = "user.s3";
+pub(crate) const USER_PREFIX: &str = "x-amz-meta-";
+pub(crate) const CHECKSUM_PREFIX: &str = "x-amz-checksum-";
+/// The line that ties the checksums to a content.
+const DIGEST: &str = "digest";
+const STANDARD: [&str; 6] =
+    ["cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"];
+const MAX_USER_BYTES: usize = 2 << 10;
+const MAX_BYTES: usize = 8 << 10;
+
+/// See the [module](self).
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Headers(pub BTreeMap<String, String>);
+
+/// Returns true for a header that a client may store. A mount can write others into the attribute.
+pub(crate) fn is_of_client(name: &str) -> bool {
+    STANDARD.contains(&name) || name.starts_with(USER_PREFIX)
+}
+
+impl Headers {
+    /// Takes the headers of a request that describe its object.
+    pub fn of_client<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
+        let mut headers = Self::default();
+        for (name, value) in all.into_iter().filter(|(name, _)| is_of_client(name)) {
+            if name.parse::<http::HeaderName>().is_err() || value.parse::<http::HeaderValue>().is_err() {
+                return Err(Code::InvalidArgument.because("metadata must be valid as HTTP headers"));
+            }
+            headers.set(name, value);
+        }
+        // The chunks belong to the request, and not to the object.
+        if let Some(encodings) = headers.0.remove("content-encoding") {
+            let kept = Vec::from_iter(encodings.split(',').filter(|it| it.trim() != "aws-chunked")).join(",");
+            if !kept.is_empty() {
+                headers.set("content-encoding", kept.trim());
+            }
+        }
+        let of_user =
+            headers.iter().filter_map(|(name, value)| Some(name.strip_prefix(USER_PREFIX)?.len() + value.len()));
+        if of_user.sum::<usize>() > MAX_USER_BYTES || headers.encode().len() > MAX_BYTES {
+            return Err(
+                Code::MetadataTooLarge.because("an object has up to 2 KiB of user metadata, and 8 KiB of headers")
+            );
+        }
+        Ok(headers)
+    }
+
+    pub fn decode(xattr: &[u8]) -> Self {
+        let text = String::from_utf8_lossy(xattr);
+        Self(
+            text.lines()
+                .filter_map(|line| line.split_once(": "))
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect(),
+        )
+    }
+
+    fn encode(&self) -> String {
+        self.iter().filter(|(name, _)| *name != DIGEST).flat_map(|(name, value)| [name, ": ", value, "\n"]).collect()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    pub fn set(&mut self, name: &str, value: impl Into<String>) {
+        self.0.insert(name.to_owned(), value.into());
+    }
+
+    /// Returns the options that store the headers with a digest.
+    pub fn to_options(&self, digest: Digest) -> PutOptions {
+        let options = PutOptions::default().digest(digest);
+        let mut text = self.encode();
+        if self.iter().any(|(name, _)| name.starts_with(CHECKSUM_PREFIX)) {
+            text += &format!("{DIGEST}: {:x}\n", digest.low);
+        }
+        if text.is_empty() { options } else { options.xattr(XATTR, text) }
+    }
+
+    /// Returns true if the checksums belong to the content with this digest.
+    pub fn were_stored_with(&self, digest: Digest) -> bool {
+        self.get(DIGEST).is_some_and(|text| u64::from_str_radix(text, 16) == Ok(digest.low))
+    }
+}

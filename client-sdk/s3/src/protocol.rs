@@ -1,0 +1,281 @@
+//! [`Service`]: the way of a request through the guard, the library `s3s` and the handlers.
+
+mod calls;
+mod checksums;
+mod conditions;
+mod guard;
+mod lists;
+mod multipart;
+mod objects;
+mod payload;
+mod request_body;
+mod stall;
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body::{Body as _, Frame};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::Incoming;
+use pando_metrics::{Counter, CounterVec, HistogramVec, Metrics};
+use pando_rpc::RateLimitedLog;
+use parking_lot::Mutex;
+use s3s::access::{S3Access, S3AccessContext};
+use s3s::auth::{S3Auth, SecretKey};
+use s3s::config::{S3Config, StaticConfigProvider};
+use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::{Body, S3Error, S3ErrorCode, S3Result};
+use tokio::time::{Instant, timeout};
+
+use self::request_body::RequestBody;
+pub(crate) use self::stall::{STALL_LIMIT, Stall};
+use crate::error::{Code, Error, Result};
+use crate::memory::Reserved;
+use crate::store::Store;
+use crate::users::{User, Users};
+
+const MAX_XML_BYTES: u64 = 4 << 20;
+/// A parsed document takes up to so many times its size.
+const XML_EXPANSION: u64 = 8;
+/// A longer copy begins its answer, and then sends a space at this interval. Clients wait about a minute for a byte.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The time for which the rest of a refused body is read. Many clients look at an answer only after their last byte.
+const DRAIN_LIMIT: Duration = Duration::from_secs(10);
+const XML_DECLARATION: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
+
+/// The facts about one request that its layers share.
+#[derive(Default)]
+struct Exchange {
+    /// The operation and its user, once the signature is checked.
+    admitted: OnceLock<(&'static str, Arc<User>)>,
+    /// The first error of the gateway's own code. The library would hide that of a body.
+    failure: OnceLock<Error>,
+    /// The handler has passed its checks, and copies bytes.
+    is_copying: AtomicBool,
+    /// The part of the body that nobody has read.
+    unread: Mutex<Option<Incoming>>,
+    xml_memory: OnceLock<Reserved>,
+}
+
+impl From<Error> for S3Error {
+    fn from(error: Error) -> Self {
+        let mut converted = Self::with_message(S3ErrorCode::Custom(format!("{:?}", error.code).into()), error.message);
+        converted.set_status_code(error.code.status());
+        converted
+    }
+}
+
+fn to_response(error: Error) -> Response<Body> {
+    let status = error.code.status();
+    let mut response = S3Error::from(error).to_http_response().unwrap_or_default();
+    *response.status_mut() = status;
+    response
+}
+
+/// The callbacks of the library.
+#[derive(Clone)]
+struct Handlers {
+    users: Arc<Users>,
+    store: Store,
+}
+
+#[async_trait::async_trait]
+impl S3Auth for Handlers {
+    async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
+        Ok(self.users.find(access_key)?.key.secret_key.as_str().into())
+    }
+}
+
+#[async_trait::async_trait]
+impl S3Access for Handlers {
+    /// Runs after the check of the signature, and before the library reads an XML body.
+    async fn check(&self, cx: &mut S3AccessContext<'_>) -> S3Result {
+        let user = self.users.find(&cx.credentials().ok_or_else(guard::unsigned)?.access_key)?;
+        let asked = cx.s3_op().name();
+        let operation = calls::OPERATIONS.iter().find(|it| **it == asked).ok_or_else(|| guard::unsupported(asked))?;
+        let exchange = cx.extensions_mut().get::<Arc<Exchange>>().cloned().ok_or_else(guard::unsigned)?;
+        exchange.admitted.get_or_init(|| (operation, user));
+        if matches!(*operation, "CreateBucket" | "DeleteObjects" | "CompleteMultipartUpload") {
+            let is_chunked =
+                cx.headers().contains_key(header::TRANSFER_ENCODING) || request_body::has_chunks(cx.headers());
+            let length = guard::text(cx.headers(), "content-length").and_then(|it| it.parse().ok()).unwrap_or(0);
+            if is_chunked || length > MAX_XML_BYTES {
+                return Err(Code::MalformedXML.because("an XML body has no chunks, and up to 4 MiB").into());
+            }
+            let reserved = self.store.memory.reserve(length * XML_EXPANSION).await?;
+            exchange.xml_memory.get_or_init(|| reserved);
+        }
+        Ok(())
+    }
+}
+
+/// See the [module](self).
+pub(crate) struct Service {
+    library: S3Service,
+    store: Store,
+    durations: HistogramVec,
+    answers: CounterVec,
+    read_bytes: Counter,
+    written_bytes: Counter,
+    /// The limits for the logs of refusals and of failures.
+    logs: [Mutex<RateLimitedLog>; 2],
+}
+
+impl Service {
+    pub fn new(users: Arc<Users>, store: Store, metrics: &Metrics) -> Self {
+        let handlers = Handlers { users, store: store.clone() };
+        let mut config = S3Config::default();
+        config.xml_max_body_size = MAX_XML_BYTES as usize;
+        let mut builder = S3ServiceBuilder::new(handlers.clone());
+        builder.set_config(Arc::new(StaticConfigProvider::new(config.into())));
+        builder.set_auth(handlers.clone());
+        builder.set_access(handlers);
+        Self {
+            library: builder.build(),
+            store,
+            durations: metrics.histograms("request_duration_seconds", "Time until the head of an answer.", "operation"),
+            answers: metrics.counters("answers_total", "Answers by their HTTP status.", "status"),
+            read_bytes: metrics.counter("read_bytes_total", "Lengths of the objects and ranges in answers."),
+            written_bytes: metrics
+                .counter("written_bytes_total", "Lengths of the objects and parts that clients have stored."),
+            logs: [10, 10].map(|messages| RateLimitedLog::per_minute(messages).into()),
+        }
+    }
+
+    pub async fn answer(self: Arc<Self>, request: Request<Incoming>, peer: Option<IpAddr>) -> Response<Body> {
+        let exchange = Arc::<Exchange>::default();
+        let may_copy = request.method() == Method::POST || request.headers().contains_key(guard::COPY_SOURCE);
+        let mut running = self.run(request, peer, Arc::clone(&exchange)).boxed();
+        if !may_copy {
+            return running.await;
+        }
+        while !exchange.is_copying.load(Relaxed) {
+            if let Ok(response) = timeout(KEEP_ALIVE_INTERVAL, &mut running).await {
+                return response;
+            }
+        }
+        with_keep_alives(running)
+    }
+
+    async fn run(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        peer: Option<IpAddr>,
+        exchange: Arc<Exchange>,
+    ) -> Response<Body> {
+        let began = Instant::now();
+        let uri = request.uri().clone();
+        let sent_bytes = payload::length_of(request.headers());
+        let mut response = self.call(request, &exchange).await;
+        let status = response.status();
+        let (operation, key) =
+            exchange.admitted.get().map_or(("refused", None), |(operation, user)| (operation, Some(&user.name)));
+        self.durations.with_label_values(&[operation]).observe(began.elapsed().as_secs_f64());
+        self.answers.with_label_values(&[status.as_str()]).inc();
+        match operation {
+            _ if !status.is_success() => {}
+            "GetObject" => self.read_bytes.inc_by(payload::length_of(response.headers()).unwrap_or(0) as f64),
+            "PutObject" | "UploadPart" => self.written_bytes.inc_by(sent_bytes.unwrap_or(0) as f64),
+            _ => {}
+        }
+        if status == StatusCode::OK && response.headers().contains_key(header::CONTENT_RANGE) {
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        }
+
+        // The query of a presigned URL is a secret, so only the path is logged.
+        let is_failure = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED;
+        let peer = peer.map(tracing::field::display);
+        let cause = exchange.failure.get().map(|error| &error.message);
+        if (is_failure || status == StatusCode::FORBIDDEN)
+            && let Some(times) = self.logs[usize::from(is_failure)].lock().count()
+        {
+            tracing::warn!(peer, key, operation, path = uri.path(), cause, times, "{status}");
+        } else {
+            tracing::debug!(peer, key, operation, path = uri.path(), cause, "{status}");
+        }
+        response
+    }
+
+    async fn call(&self, request: Request<Incoming>, exchange: &Arc<Exchange>) -> Response<Body> {
+        let (mut head, incoming) = request.into_parts();
+        let is_empty = incoming.is_end_stream();
+        let expects_continue = head.headers.contains_key(header::EXPECT);
+        let body = match is_empty {
+            true => Body::empty(),
+            false => Body::http_body_unsync(RequestBody::new(incoming, &head.headers, &self.store.memory, exchange)),
+        };
+        head.extensions.insert(Arc::clone(exchange));
+        let calling = async move {
+            guard::check(&head)?;
+            self.library
+                .call(Request::from_parts(head, body))
+                .await
+                .map_err(|_| Code::InternalError.because("the answer is not valid as HTTP"))
+        };
+        let mut response = match (calling.await, exchange.failure.get()) {
+            (Ok(response), Some(error)) if response.status().is_server_error() => to_response(error.clone()),
+            (Ok(response), _) => response,
+            (Err(error), _) => to_response(exchange.note(error)),
+        };
+        let unread = exchange.unread.lock().take();
+        let is_out_of_step = match unread {
+            Some(mut rest) => {
+                timeout(DRAIN_LIMIT, async { while let Some(Ok(_)) = rest.frame().await {} }).await.is_err()
+            }
+            // Without `100 Continue`, botocore misreads the next answer of the connection.
+            None => expects_continue && (is_empty || !response.status().is_success()),
+        };
+        if is_out_of_step {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+}
+
+impl Exchange {
+    /// Notes an error, and returns the first one of the request.
+    fn note(&self, error: Error) -> Error {
+        self.failure.get_or_init(|| error).clone()
+    }
+
+    fn user(&self) -> Result<&User> {
+        Ok(&self.admitted.get().ok_or_else(guard::unsigned)?.1)
+    }
+}
+
+/// Answers with 200 at once, and with the document later. Clients know that it may be an error.
+fn with_keep_alives(running: BoxFuture<'static, Response<Body>>) -> Response<Body> {
+    let rest = stream::unfold(Some(running), |running| async move {
+        let mut running = running?;
+        let Ok(response) = timeout(KEEP_ALIVE_INTERVAL, &mut running).await else {
+            return Some((Bytes::from(" "), Some(running)));
+        };
+        let document = http_body_util::BodyExt::collect(response.into_body()).await.ok()?.to_bytes();
+        Some((document.slice_ref(document.strip_prefix(XML_DECLARATION.as_bytes()).unwrap_or(&document)), None))
+    });
+    let frames =
+        stream::iter([Bytes::from(XML_DECLARATION)]).chain(rest).map(|data| Ok::<_, Infallible>(Frame::data(data)));
+    let mut response = Response::new(Body::http_body_unsync(StreamBody::new(frames)));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_copy_sends_spaces_and_then_one_document() {
+        let running = tokio::time::sleep(KEEP_ALIVE_INTERVAL * 5 / 2).map(|()| to_response(Error::changing()));
+        let body =
+            http_body_util::BodyExt::collect(with_keep_alives(running.boxed()).into_body()).await.unwrap().to_bytes();
+        assert!(body.starts_with(format!("{XML_DECLARATION}  <Error><Code>ServiceUnavailable").as_bytes()), "{body:?}");
+    }
+}

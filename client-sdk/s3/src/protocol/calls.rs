@@ -1,0 +1,123 @@
+//! The table of the calls, and [`Call`]: what each handler gets beside its parsed input.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use http::{HeaderMap, Uri};
+use s3s::dto::*;
+use s3s::{S3, S3Request, S3Response, S3Result, TrailingHeaders};
+
+use super::{Exchange, Handlers, guard, lists, multipart, objects};
+use crate::error::Result;
+use crate::headers::{Headers, USER_PREFIX};
+use crate::store::Buckets;
+
+/// A request with a valid signature.
+pub(super) struct Call {
+    pub buckets: Buckets,
+    pub uri: Uri,
+    pub headers: HeaderMap,
+    pub trailers: Option<TrailingHeaders>,
+    /// The headers that the answer gets beside those of its output, also after an error.
+    pub answer_headers: HeaderMap,
+    exchange: Arc<Exchange>,
+}
+
+impl Call {
+    pub fn header(&self, name: &str) -> Option<&str> {
+        guard::text(&self.headers, name)
+    }
+
+    /// Returns the headers that the request wants to store. A presigned URL can have metadata as parameters.
+    pub fn object_headers(&self) -> Result<Headers> {
+        let parameters = guard::parameters(&self.uri).map(|(name, value)| (name.to_ascii_lowercase(), value));
+        let parameters = Vec::from_iter(parameters.filter(|(name, _)| name.starts_with(USER_PREFIX)));
+        let headers = self
+            .headers
+            .iter()
+            .filter_map(|(name, value)| Some((name.as_str(), str::from_utf8(value.as_bytes()).ok()?)));
+        Headers::of_client(headers.chain(parameters.iter().map(|(name, value)| (&**name, &**value))))
+    }
+
+    /// Adds a header to the answer, unless it is not valid. A mount can store any text.
+    pub fn answer_with(&mut self, name: &str, value: &str) {
+        if let (Ok(name), Ok(value)) = (name.parse::<http::HeaderName>(), value.parse()) {
+            self.answer_headers.insert(name, value);
+        }
+    }
+
+    /// Allows the answer to begin before the call has ended.
+    pub fn begin_copy(&self) {
+        self.exchange.is_copying.store(true, Relaxed);
+    }
+
+    fn end<T>(self, outcome: Result<T>) -> S3Result<S3Response<T>> {
+        match outcome {
+            Ok(output) => Ok(S3Response::with_headers(output, self.answer_headers)),
+            Err(error) => {
+                let mut error = s3s::S3Error::from(self.exchange.note(error));
+                if !self.answer_headers.is_empty() {
+                    error.set_headers(self.answer_headers);
+                }
+                Err(error)
+            }
+        }
+    }
+}
+
+impl Handlers {
+    async fn begin<T>(&self, mut request: S3Request<T>) -> Result<(Call, T)> {
+        let exchange = request.extensions.remove::<Arc<Exchange>>().ok_or_else(guard::unsigned)?;
+        let client = exchange.user()?.session().await.map_err(|error| exchange.note(error.into()))?;
+        let S3Request { input, uri, headers, trailing_headers: trailers, .. } = request;
+        let buckets = self.store.buckets_of(&client)?;
+        Ok((Call { buckets, uri, headers, trailers, answer_headers: HeaderMap::new(), exchange }, input))
+    }
+}
+
+macro_rules! calls {
+    ($($name:literal: $module:ident::$method:ident($input:ty) -> $output:ty;)*) => {
+        /// The names of all calls that the gateway answers.
+        pub(super) const OPERATIONS: &[&str] = &[$($name),*];
+
+        #[async_trait::async_trait]
+        impl S3 for Handlers {
+            $(async fn $method(&self, request: S3Request<$input>) -> S3Result<S3Response<$output>> {
+                let (mut call, input) = self.begin(request).await?;
+                let outcome = $module::$method(&mut call, input).await;
+                call.end(outcome)
+            })*
+        }
+    };
+}
+
+calls! {
+    "PutObject": objects::put_object(PutObjectInput) -> PutObjectOutput;
+    "HeadObject": objects::head_object(HeadObjectInput) -> HeadObjectOutput;
+    "GetObject": objects::get_object(GetObjectInput) -> GetObjectOutput;
+    "GetObjectTagging": objects::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput;
+    "CopyObject": objects::copy_object(CopyObjectInput) -> CopyObjectOutput;
+    "DeleteObject": objects::delete_object(DeleteObjectInput) -> DeleteObjectOutput;
+    "DeleteObjects": objects::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput;
+    "CreateBucket": lists::create_bucket(CreateBucketInput) -> CreateBucketOutput;
+    "DeleteBucket": lists::delete_bucket(DeleteBucketInput) -> DeleteBucketOutput;
+    "HeadBucket": lists::head_bucket(HeadBucketInput) -> HeadBucketOutput;
+    "GetBucketLocation": lists::get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;
+    "GetBucketVersioning":
+        lists::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
+    "ListBuckets": lists::list_buckets(ListBucketsInput) -> ListBucketsOutput;
+    "ListObjects": lists::list_objects(ListObjectsInput) -> ListObjectsOutput;
+    "ListObjectsV2": lists::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output;
+    "ListObjectVersions": lists::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput;
+    "ListMultipartUploads":
+        lists::list_multipart_uploads(ListMultipartUploadsInput) -> ListMultipartUploadsOutput;
+    "CreateMultipartUpload":
+        multipart::create_multipart_upload(CreateMultipartUploadInput) -> CreateMultipartUploadOutput;
+    "UploadPart": multipart::upload_part(UploadPartInput) -> UploadPartOutput;
+    "UploadPartCopy": multipart::upload_part_copy(UploadPartCopyInput) -> UploadPartCopyOutput;
+    "ListParts": multipart::list_parts(ListPartsInput) -> ListPartsOutput;
+    "AbortMultipartUpload":
+        multipart::abort_multipart_upload(AbortMultipartUploadInput) -> AbortMultipartUploadOutput;
+    "CompleteMultipartUpload":
+        multipart::complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput;
+}

@@ -1,0 +1,114 @@
+//! The checksums of S3. The library parses them, and verifies none.
+
+use base64_simd::STANDARD as BASE64;
+use s3s::checksum::ChecksumHasher;
+use s3s::crypto::Checksum;
+
+use super::guard::unsupported;
+use crate::error::{Code, Result};
+use crate::headers::{CHECKSUM_PREFIX, Headers};
+
+pub(super) const ALGORITHM_HEADER: &str = "x-amz-checksum-algorithm";
+pub(super) const TYPE_HEADER: &str = "x-amz-checksum-type";
+pub(super) const FULL_OBJECT: &str = "FULL_OBJECT";
+pub(super) const COMPOSITE: &str = "COMPOSITE";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Algorithm {
+    Crc32,
+    Crc32c,
+    Crc64Nvme,
+    Sha1,
+    Sha256,
+}
+
+/// Returns the fields of a message for the checksums, in the order of [`Algorithm::ALL`].
+macro_rules! fields {
+    ($message:expr) => {
+        [
+            &mut $message.checksum_crc32,
+            &mut $message.checksum_crc32c,
+            &mut $message.checksum_crc64nvme,
+            &mut $message.checksum_sha1,
+            &mut $message.checksum_sha256,
+        ]
+    };
+}
+pub(super) use fields;
+
+/// Copies the stored checksum into the [`fields`] of a message.
+pub(super) fn fill(fields: [&mut Option<String>; 5], headers: &Headers) {
+    for (field, algorithm) in fields.into_iter().zip(Algorithm::ALL) {
+        *field = headers.get(algorithm.header()).map(str::to_owned);
+    }
+}
+
+impl Algorithm {
+    pub const ALL: [Self; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64Nvme, Self::Sha1, Self::Sha256];
+
+    pub fn header(self) -> &'static str {
+        match self {
+            Self::Crc32 => "x-amz-checksum-crc32",
+            Self::Crc32c => "x-amz-checksum-crc32c",
+            Self::Crc64Nvme => "x-amz-checksum-crc64nvme",
+            Self::Sha1 => "x-amz-checksum-sha1",
+            Self::Sha256 => "x-amz-checksum-sha256",
+        }
+    }
+
+    /// Reads the name of an algorithm, or that of its header.
+    pub fn parse(name: &str) -> Result<Self> {
+        let is_named =
+            |it: &Self| [0, CHECKSUM_PREFIX.len()].iter().any(|start| it.header()[*start..].eq_ignore_ascii_case(name));
+        Self::ALL.into_iter().find(is_named).ok_or_else(|| unsupported(name))
+    }
+
+    /// Returns the algorithm of the checksum that an object has.
+    pub fn stored_in(headers: &Headers) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| headers.get(it.header()).is_some())
+    }
+}
+
+/// A checksum of the bytes so far, if one is wanted.
+pub(super) struct Summer(Option<(Algorithm, Box<ChecksumHasher>)>);
+
+impl Summer {
+    pub fn new(algorithm: Option<Algorithm>) -> Self {
+        let hasher = |algorithm| ChecksumHasher {
+            crc32: (algorithm == Algorithm::Crc32).then(Checksum::new),
+            crc32c: (algorithm == Algorithm::Crc32c).then(Checksum::new),
+            crc64nvme: (algorithm == Algorithm::Crc64Nvme).then(Checksum::new),
+            sha1: (algorithm == Algorithm::Sha1).then(Checksum::new),
+            sha256: (algorithm == Algorithm::Sha256).then(Checksum::new),
+        };
+        Self(algorithm.map(|algorithm| (algorithm, hasher(algorithm).into())))
+    }
+
+    pub fn update(&mut self, data: &[u8]) {
+        if let Some((_, hasher)) = &mut self.0 {
+            hasher.update(data);
+        }
+    }
+
+    /// Adds the stored checksum of a part, for a composite checksum.
+    pub fn add_part(&mut self, part: &Headers) -> Result<()> {
+        if let Some((algorithm, hasher)) = &mut self.0 {
+            let sum = part.get(algorithm.header()).and_then(|it| BASE64.decode_to_vec(it).ok());
+            hasher.update(&sum.ok_or_else(|| Code::InvalidPart.because("each part needs the checksum of its upload"))?);
+        }
+        Ok(())
+    }
+
+    /// Compares the checksum with the client's, and stores it. A composite one has the number of its `parts`.
+    pub fn finish(self, expected: Option<&str>, parts: Option<u32>, headers: &mut Headers) -> Result<()> {
+        let Some((algorithm, hasher)) = self.0 else { return Ok(()) };
+        let mut sums = hasher.finalize();
+        let bare = fields!(sums).into_iter().find_map(Option::take).unwrap_or_default();
+        let sum = parts.map_or_else(|| bare.clone(), |parts| format!("{bare}-{parts}"));
+        if expected.is_some_and(|expected| expected != sum && expected != bare) {
+            return Err(Code::BadDigest.because(format!("`{}` does not fit the content", algorithm.header())));
+        }
+        headers.set(algorithm.header(), sum);
+        Ok(())
+    }
+}

@@ -1,0 +1,221 @@
+//! The calls for single objects.
+
+use std::ops;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use http_body::Frame;
+use http_body_util::StreamBody;
+use s3s::Body;
+use s3s::dto::{self, *};
+
+use super::calls::Call;
+use super::checksums::{self, ALGORITHM_HEADER, Algorithm, COMPOSITE, FULL_OBJECT, TYPE_HEADER, fields};
+use super::conditions::{self, etag_of, time_of};
+use super::guard::{self, unsupported};
+use super::payload::{self, Payload};
+use crate::error::{Code, Error, Result};
+use crate::headers::{Headers, is_of_client};
+use crate::store::{Bucket, Content, Key, Object};
+
+const READ_PIECE_BYTES: u64 = 1 << 20;
+const MAX_DELETED_KEYS: usize = 1000;
+const PARALLEL_DELETES: usize = 32;
+
+pub(super) async fn put_object(call: &mut Call, input: PutObjectInput) -> Result<PutObjectOutput> {
+    let bucket = call.buckets.get(&input.bucket)?;
+    let key = Key::to_write(&input.key)?;
+    let condition = conditions::of_change(call)?;
+    let mut headers = call.object_headers()?;
+    let payload = Payload::new(call, input.body)?;
+    let mut draft = bucket.draft(key, payload.length).await?;
+    let digest = payload.receive(&mut draft, &bucket.memory, &mut headers).await?;
+    let made = bucket.put(key, draft, (digest, &headers), condition).await?;
+    let mut output = PutObjectOutput { e_tag: etag_of(&made), ..Default::default() };
+    checksums::fill(fields!(output), &headers);
+    Ok(output)
+}
+
+/// Returns the bytes that a request wants of an object, unless they lie beyond its end.
+fn chosen(range: Option<Range>, size: u64) -> Option<ops::Range<u64>> {
+    range.map_or(Some(0..size), |range| range.check(size).ok().filter(|range| !range.is_empty()))
+}
+
+/// Checks the conditions of a GET or HEAD, and gives the answer the headers of the object.
+fn describe(call: &mut Call, object: &Object, range: Option<Range>, part: Option<i32>) -> Result<()> {
+    let size = object.attr.size;
+    if !conditions::is_modified(call, "", &object.attr)? {
+        call.answer_headers
+            .extend(etag_of(&object.attr).and_then(|it| Some((http::header::ETAG, it.to_http_header().ok()?))));
+        return Err(Code::NotModified.because("Not Modified"));
+    }
+    if part.is_some_and(|number| number != 1) {
+        return Err(Code::InvalidPart.because("a complete object has one part: ask for a range"));
+    }
+    let Some(ops::Range { start, end }) = chosen(range, size) else {
+        call.answer_with("content-range", &format!("bytes */{size}"));
+        return Err(Code::InvalidRange.because(format!("the object has {size} bytes")));
+    };
+    call.answer_with("accept-ranges", "bytes");
+    call.answer_with("content-length", &(end - start).to_string());
+    call.answer_with("content-type", "application/octet-stream");
+    if range.is_some() || part.is_some() && size > 0 {
+        call.answer_with("content-range", &format!("bytes {start}-{}/{size}", end - 1));
+    } else if call.header("x-amz-checksum-mode").is_some()
+        && let Some(name) = Algorithm::stored_in(&object.headers).map(Algorithm::header)
+    {
+        let sum = object.headers.get(name).unwrap_or_default();
+        call.answer_with(name, sum);
+        call.answer_with(TYPE_HEADER, if sum.contains('-') { COMPOSITE } else { FULL_OBJECT });
+    }
+    for (name, value) in object.headers.iter().filter(|(name, _)| is_of_client(name)) {
+        call.answer_with(name, value);
+    }
+    for (name, value) in guard::parameters(&call.uri.clone()) {
+        if let Some(name) = name.strip_prefix("response-").filter(|name| is_of_client(name)) {
+            call.answer_with(name, &value);
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn head_object(call: &mut Call, input: HeadObjectInput) -> Result<HeadObjectOutput> {
+    let object = call.buckets.get(&input.bucket)?.find(Key::to_read(&input.key)?).await?;
+    describe(call, &object, input.range, input.part_number)?;
+    Ok(HeadObjectOutput {
+        e_tag: etag_of(&object.attr),
+        last_modified: time_of(object.attr.mtime),
+        ..Default::default()
+    })
+}
+
+pub(super) async fn get_object(call: &mut Call, input: GetObjectInput) -> Result<GetObjectOutput> {
+    let bucket = call.buckets.get(&input.bucket)?;
+    let key = Key::to_read(&input.key)?;
+    let mut range = input.range;
+    let (object, content) = loop {
+        let found = bucket.get(key, &|size| chosen(range, size).unwrap_or_default()).await?;
+        // A browser that resumes a download gets the whole object, if that is another one now.
+        let is_other = call.header("if-range").is_some_and(|etag| conditions::parse_etag(etag) != found.0.attr.tag());
+        if range.take_if(|_| is_other).is_none() {
+            break found;
+        }
+    };
+    describe(call, &object, range, input.part_number)?;
+    let body = match content {
+        Content::Whole(data) => Body::from(data),
+        open => {
+            // An error in the first piece can still be an answer. A later one ends the connection.
+            let mut pieces = open.pieces(READ_PIECE_BYTES);
+            let first = pieces.try_next().await.inspect_err(|_| call.answer_headers.clear())?;
+            let path = call.uri.path().to_owned();
+            let rest = pieces.inspect_err(move |error| tracing::warn!(path, "a download was broken off: {error}"));
+            Body::http_body_unsync(StreamBody::new(stream::iter(first.map(Ok)).chain(rest).map_ok(Frame::data)))
+        }
+    };
+    Ok(GetObjectOutput {
+        body: Some(body.into()),
+        e_tag: etag_of(&object.attr),
+        last_modified: time_of(object.attr.mtime),
+        ..Default::default()
+    })
+}
+
+/// Answers that an object has no tags. The AWS CLI asks before a copy in parts.
+pub(super) async fn get_object_tagging(
+    call: &mut Call,
+    input: GetObjectTaggingInput,
+) -> Result<GetObjectTaggingOutput> {
+    call.buckets.get(&input.bucket)?.find(Key::to_read(&input.key)?).await.map(|_| Default::default())
+}
+
+fn check_version(version: Option<&str>) -> Result<()> {
+    if version.is_none_or(|it| it == "null") { Ok(()) } else { Err(unsupported("versionId")) }
+}
+
+/// Opens the source of a copy, and checks its conditions.
+pub(super) async fn open_source(call: &Call, source: &CopySource, range: Option<Range>) -> Result<(Object, Content)> {
+    let CopySource::Bucket { bucket, key, version_id } = source else {
+        return Err(unsupported("an ARN as the source"));
+    };
+    check_version(version_id.as_deref())?;
+    let found =
+        call.buckets.get(bucket)?.get(Key::to_read(key)?, &|size| chosen(range, size).unwrap_or_default()).await?;
+    if conditions::is_modified(call, "x-amz-copy-source-", &found.0.attr)? {
+        Ok(found)
+    } else {
+        Err(Error::failed_condition())
+    }
+}
+
+pub(super) async fn copy_object(call: &mut Call, input: CopyObjectInput) -> Result<CopyObjectOutput> {
+    let bucket = call.buckets.get(&input.bucket)?;
+    let key = Key::to_write(&input.key)?;
+    let mut condition = conditions::of_change(call)?;
+    let (source, content) = open_source(call, &input.copy_source, None).await?;
+    let is_own_source = matches!(&input.copy_source, CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
+    let mut headers = match call.header("x-amz-metadata-directive") {
+        Some("REPLACE") => call.object_headers()?,
+        None | Some("COPY") if !is_own_source => Headers::of_client(source.headers.iter())?,
+        _ => {
+            return Err(Code::InvalidRequest
+                .because("the metadata directive is COPY or REPLACE, and a copy to itself needs REPLACE"));
+        }
+    };
+    if is_own_source && source.attr.nlink == 1 {
+        // New metadata must not bring old bytes back.
+        condition.get_or_insert(pando_client::Condition::tagged(source.attr.tag()));
+    }
+    let algorithm =
+        call.header(ALGORITHM_HEADER).map(Algorithm::parse).transpose()?.or(Algorithm::stored_in(&source.headers));
+    let mut draft = bucket.draft(key, source.attr.size).await?;
+    call.begin_copy();
+    let digest = payload::copy(content, &mut draft, algorithm, &mut headers).await?;
+    let made = bucket.put(key, draft, (digest, &headers), condition).await?;
+    let mut result =
+        CopyObjectResult { e_tag: etag_of(&made), last_modified: time_of(made.mtime), ..Default::default() };
+    checksums::fill(fields!(result), &headers);
+    Ok(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() })
+}
+
+pub(super) async fn delete_object(call: &mut Call, input: DeleteObjectInput) -> Result<DeleteObjectOutput> {
+    let condition = conditions::of_change(call)?;
+    call.buckets.get(&input.bucket)?.delete(Key::to_write(&input.key)?, condition).await.map(|()| Default::default())
+}
+
+async fn delete_listed(bucket: &Bucket, object: &ObjectIdentifier) -> Result<()> {
+    check_version(object.version_id.as_deref())?;
+    if object.size.is_some() || object.last_modified_time.is_some() {
+        return Err(unsupported("a condition on the size or the time"));
+    }
+    bucket.delete(Key::to_write(&object.key)?, object.e_tag.as_ref().map(|it| conditions::matching(it.value()))).await
+}
+
+pub(super) async fn delete_objects(call: &mut Call, input: DeleteObjectsInput) -> Result<DeleteObjectsOutput> {
+    let bucket = &call.buckets.get(&input.bucket)?;
+    if input.delete.objects.len() > MAX_DELETED_KEYS {
+        return Err(Code::MalformedXML.because("one request deletes up to 1,000 keys"));
+    }
+    let delete = |object| async move { (delete_listed(bucket, &object).await, object) };
+    let mut outcomes = stream::iter(input.delete.objects).map(delete).buffered(PARALLEL_DELETES);
+    let mut output = DeleteObjectsOutput::default();
+    while let Some((outcome, ObjectIdentifier { key, version_id, .. })) = outcomes.next().await {
+        let key = Some(key);
+        match outcome {
+            Ok(()) if input.delete.quiet == Some(true) => {}
+            Ok(()) => {
+                output.deleted.get_or_insert_default().push(DeletedObject { key, version_id, ..Default::default() })
+            }
+            // Each further key would wait as long.
+            Err(error) if matches!(error.code, Code::NoSuchBucket | Code::ServiceUnavailable) => return Err(error),
+            Err(Error { code, message }) => {
+                output.errors.get_or_insert_default().push(dto::Error {
+                    code: Some(format!("{code:?}")),
+                    key,
+                    message: Some(message),
+                    version_id,
+                });
+            }
+        }
+    }
+    Ok(output)
+}

@@ -1,0 +1,208 @@
+//! [`Gateway`]: the start, the connections, the work in the background, and the stop.
+
+mod write_limit;
+
+use std::convert::Infallible;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all};
+use hyper::server::conn::http1;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use pando_client::{Client, ClientBuilder};
+use pando_cluster_map::Feature;
+use pando_metrics::{Metrics, Scrape};
+use pando_proto::{Errno, Error, Reason};
+use pando_rpc::server::PublicPort;
+use pando_rpc::{BoxIo, Shutdown};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use self::write_limit::WriteLimit;
+use crate::memory::Memory;
+use crate::protocol::{STALL_LIMIT, Service};
+use crate::store::Store;
+use crate::users::{Keys, Users};
+
+const MAX_CONNECTIONS: usize = 2048;
+const MAX_HEADER_BYTES: usize = 64 << 10;
+/// The time that running requests have after a stop, and then the sessions.
+const STOP_LIMIT: Duration = Duration::from_secs(20);
+const CLOSE_LIMIT: Duration = Duration::from_secs(2);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// The settings of a gateway.
+pub struct Options {
+    /// The directory whose directories are the buckets.
+    pub root: PathBuf,
+    /// The address for clients.
+    pub listen: SocketAddr,
+    /// The PEM file for TLS.
+    pub certificate: Option<PathBuf>,
+    /// The keys of the clients.
+    pub keys: Keys,
+    /// The way to the cluster, without a credential.
+    pub cluster: ClientBuilder,
+    /// The memory for bodies.
+    pub budget_bytes: usize,
+    /// An upload that gets no part for so long is removed.
+    pub upload_expiry: Duration,
+}
+
+/// A gateway that listens.
+pub struct Gateway {
+    port: PublicPort,
+    users: Arc<Users>,
+    store: Store,
+    metrics: Arc<Metrics>,
+    upload_expiry: Duration,
+}
+
+/// Returns the session of any key. A revoked credential must not keep the other keys out.
+async fn first_session(users: &Users) -> Result<Client, Error> {
+    let mut refusal = Error::posix(Errno::EACCES);
+    for user in users.all() {
+        match user.session().await {
+            Err(error) if !error.is_retryable() => {
+                let cure = if user.key.credential.is_none() {
+                    "; a key gets its credential with `pando s3 key add --with`"
+                } else {
+                    ""
+                };
+                refusal = Error::explained(error.errno(), format!("the key {}: {}{cure}", user.name, error.message()));
+            }
+            outcome => return Ok(outcome?),
+        }
+    }
+    Err(refusal)
+}
+
+async fn too_old(client: &Client) -> String {
+    let level = Feature::Puts.level();
+    // Not each credential may see the versions.
+    let versions = async { Some(client.mon()?.admin().status().await.ok()?.versions) }.await.unwrap_or_default();
+    let old = versions.into_iter().filter(|it| it.version.as_ref().is_none_or(|it| it.feature_level < level));
+    let names = Some(Vec::from_iter(old.map(|it| it.daemon)).join(", ")).filter(|it| !it.is_empty());
+    format!(
+        "the gateway needs feature level {level}: update {}",
+        names.as_deref().unwrap_or("the older daemons in `pando status`")
+    )
+}
+
+async fn check_cluster(client: &Client, root: &Path) -> Result<(), Error> {
+    if !client.map().supports(Feature::Puts) {
+        return Err(Error::explained(Errno::EOPNOTSUPP, too_old(client).await));
+    }
+    let cure = "the buckets need a directory whose path has no symlink: make it with `pando mkdir -p`";
+    match client.refusing_symlinks()?.open_dir(root).await {
+        Err(error) if matches!(error.errno(), Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => {
+            Err(Error::explained(error.errno(), format!("{}: {cure}", root.display())))
+        }
+        // A key may have rights only further down, and a rank may be away.
+        _ => Ok(()),
+    }
+}
+
+impl Gateway {
+    /// Reads the keys, checks the cluster, and listens.
+    ///
+    /// # Errors
+    /// No key works, the address is in use, the directory is missing, or a daemon is too old.
+    pub async fn start(options: Options) -> Result<Self, Error> {
+        let users =
+            Users::new(options.keys, options.cluster).map_err(|text| Error::new(Reason::InvalidRequest, text))?;
+        let port = PublicPort::bind(options.listen, options.certificate.as_deref(), MAX_CONNECTIONS).await?;
+        check_cluster(&first_session(&users).await?, &options.root).await?;
+        if options.certificate.is_none() && !options.listen.ip().is_loopback() {
+            tracing::warn!("others in the network can read and repeat requests: add --http-cert FILE");
+        }
+        let store = Store { root: Path::new("/").join(options.root).into(), memory: Memory::new(options.budget_bytes) };
+        Ok(Self {
+            port,
+            users: users.into(),
+            store,
+            metrics: Metrics::new("s3").into(),
+            upload_expiry: options.upload_expiry,
+        })
+    }
+
+    /// Returns the endpoint for clients.
+    pub fn url(&self) -> String {
+        self.port.url()
+    }
+
+    /// Returns a function that reads the metrics.
+    pub fn scraper(&self) -> impl Fn() -> Scrape + Send + Sync + use<> {
+        let metrics = Arc::clone(&self.metrics);
+        let memory = self.store.memory.clone();
+        let users = Arc::clone(&self.users);
+        move || {
+            let mut scrape = metrics.scrape();
+            scrape.value("free_budget_bytes", "Memory for bodies that is not in use.", memory.free_bytes() as f64);
+            scrape.value("keys", "Valid keys.", users.all().len() as f64);
+            scrape
+        }
+    }
+
+    /// Serves until `shutdown`, and then lets the running requests end.
+    pub async fn serve(self, shutdown: Shutdown) {
+        let Self { mut port, users, store, metrics, upload_expiry } = self;
+        let service = Arc::new(Service::new(Arc::clone(&users), store.clone(), &metrics));
+        let mut connections = JoinSet::new();
+        let accepting = async {
+            while let Some((peer, handshake)) = port.accept().await {
+                // The error of a connection concerns only its peer.
+                while connections.try_join_next().is_some() {}
+                connections.spawn(serve_connection(Arc::clone(&service), peer, handshake, shutdown.clone()));
+            }
+        };
+        tokio::select! {
+            () = accepting => {}
+            () = users.watch() => {}
+            () = expire_uploads(&users, &store, upload_expiry) => {}
+            () = shutdown.stopped() => {}
+        }
+        drop(port);
+        let _ = timeout(STOP_LIMIT, async move { while connections.join_next().await.is_some() {} }).await;
+        let _ =
+            timeout(CLOSE_LIMIT, join_all(users.all().into_iter().map(|user| async move { user.close().await }))).await;
+    }
+}
+
+async fn serve_connection(
+    service: Arc<Service>,
+    peer: Option<IpAddr>,
+    handshake: BoxFuture<'static, io::Result<BoxIo>>,
+    shutdown: Shutdown,
+) -> io::Result<()> {
+    let io = TokioIo::new(WriteLimit::new(handshake.await?));
+    let answer =
+        hyper::service::service_fn(move |request| Arc::clone(&service).answer(request, peer).map(Ok::<_, Infallible>));
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(STALL_LIMIT).max_buf_size(MAX_HEADER_BYTES);
+    let mut connection = pin!(builder.serve_connection(io, answer));
+    tokio::select! {
+        biased;
+        outcome = &mut connection => return outcome.map_err(io::Error::other),
+        () = shutdown.stopped() => connection.as_mut().graceful_shutdown(),
+    }
+    connection.await.map_err(io::Error::other)
+}
+
+/// Removes the forgotten uploads that each key can reach, again and again.
+async fn expire_uploads(users: &Users, store: &Store, expiry: Duration) {
+    loop {
+        for user in users.all() {
+            let sweeping = async { store.buckets_of(&user.session().await?)?.expire_uploads(expiry).await };
+            if let Err(error) = sweeping.await {
+                tracing::warn!(key = user.name, "cannot look for expired uploads: {error}");
+            }
+        }
+        sleep(expiry.min(SWEEP_INTERVAL)).await;
+    }
+}

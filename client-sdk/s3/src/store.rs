@@ -1,0 +1,101 @@
+//! Buckets, objects and uploads as directories and files (R149).
+
+mod buckets;
+mod draft;
+mod listing;
+mod names;
+mod reads;
+#[cfg(test)]
+mod tests;
+mod uploads;
+mod writes;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use pando_client::{Client, Digest, Dir};
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Answer;
+use pando_proto::mds::{Attr, FileKind, ReaddirRequest, ReaddirResponse};
+
+pub(crate) use self::buckets::Buckets;
+pub(crate) use self::draft::{Draft, WRITE_PIECE_BYTES};
+pub(crate) use self::listing::{Listed, Query};
+pub(crate) use self::names::{Key, is_bucket_name};
+pub(crate) use self::reads::{Content, Object};
+pub(crate) use self::uploads::{MAX_PARTS, Part, Upload};
+use crate::error::{Code, Error, Result, if_present};
+use crate::memory::Memory;
+
+/// The digest of a directory that exists only for the keys below it.
+const IMPLICIT: Digest = Digest::new(0, u32::MAX);
+/// So often a call begins again while others change its key or its directories.
+const MAX_ATTEMPTS: usize = 100;
+
+/// The things that all users of a gateway share.
+#[derive(Clone)]
+pub(crate) struct Store {
+    pub root: Arc<Path>,
+    pub memory: Memory,
+}
+
+impl Store {
+    pub fn buckets_of(&self, client: &Client) -> Result<Buckets> {
+        Ok(Buckets { client: client.refusing_symlinks()?, store: self.clone() })
+    }
+}
+
+/// A bucket as one user sees it. It may not exist.
+#[derive(Clone)]
+pub(crate) struct Bucket {
+    client: Client,
+    dir: PathBuf,
+    pub memory: Memory,
+}
+
+/// Returns true for a directory that a client has put as the key `name/`.
+fn is_directory_object(attr: &Attr) -> bool {
+    attr.kind() == FileKind::Directory && attr.digest.is_some_and(|digest| digest != IMPLICIT)
+}
+
+fn wrong_answer() -> Error {
+    Code::InternalError.because("a rank has given an impossible answer: see its log")
+}
+
+impl Bucket {
+    /// Returns the path of a checked key, or of a name of the gateway.
+    fn path(&self, key: &str) -> PathBuf {
+        if key.is_empty() { self.dir.clone() } else { self.dir.join(key.trim_matches('/')) }
+    }
+
+    async fn stat(&self, key: &str) -> Result<Option<Attr>> {
+        Ok(if_present(self.client.symlink_metadata(self.path(key)).await)?.map(|found| *found.as_proto()))
+    }
+
+    /// Returns the attributes of the bucket's directory.
+    pub async fn head(&self) -> Result<Attr> {
+        let found = self.stat("").await?.filter(|attr| attr.kind() == FileKind::Directory);
+        found.ok_or_else(|| Code::NoSuchBucket.because("the bucket does not exist"))
+    }
+
+    /// Returns the error for a key or an upload that is missing, perhaps together with its bucket.
+    async fn missing(&self, code: Code) -> Error {
+        match self.head().await {
+            Err(error) if error.code == Code::NoSuchBucket => error,
+            _ if code == Code::NoSuchKey => code.because("the key does not exist"),
+            _ => code.because("the upload does not exist: it was completed or aborted, or it has expired"),
+        }
+    }
+
+    /// Reads a page of a directory. A missing directory is empty.
+    async fn read_page(&self, dir: &str, request: ReaddirRequest) -> Result<ReaddirResponse> {
+        let place = Dir::at(&self.client, &self.path(dir))?;
+        let (caller, target) = place.caller_and_target();
+        let request = ReaddirRequest { caller, target: Some(target), want_attrs: true, ..request };
+        match if_present(place.request(Op::Readdir(request)).await)? {
+            Some(Answer::Readdir(page)) if page.end || !page.entries.is_empty() => Ok(page),
+            Some(_) => Err(wrong_answer()),
+            None => Ok(ReaddirResponse { entries: Vec::new(), end: true }),
+        }
+    }
+}

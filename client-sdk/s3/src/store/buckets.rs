@@ -1,0 +1,136 @@
+//! [`Buckets`]: the directories below the root of a gateway.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use pando_client::{Client, Condition, Errno, FileKind, PutOptions};
+use pando_proto::mds::Attr;
+
+use super::names::UPLOADS_PREFIX;
+use super::{Bucket, Query, Store, is_bucket_name, is_directory_object};
+use crate::error::{Code, Error, Result, if_present};
+
+/// The buckets as one user sees them.
+#[derive(Clone)]
+pub(crate) struct Buckets {
+    pub(super) client: Client,
+    pub(super) store: Store,
+}
+
+impl Buckets {
+    pub fn uid(&self) -> u32 {
+        self.client.caller().unwrap_or_default().uid
+    }
+
+    pub fn get(&self, name: &str) -> Result<Bucket> {
+        if !is_bucket_name(name) {
+            return Err(Code::InvalidBucketName
+                .because("the name of a bucket has 3 to 63 lower-case letters, digits, dots and hyphens"));
+        }
+        Ok(Bucket { client: self.client.clone(), dir: self.store.root.join(name), memory: self.store.memory.clone() })
+    }
+
+    /// Returns the buckets to which the user has a right, by name.
+    pub async fn list(&self) -> Result<Vec<(String, Attr)>> {
+        let mut buckets = Vec::new();
+        for name in self.candidates().await?.into_iter().filter(|name| is_bucket_name(name)) {
+            match self.get(&name)?.head().await {
+                Err(Error { code: Code::NoSuchBucket | Code::AccessDenied, .. }) => {}
+                found => buckets.push((name, found?)),
+            }
+        }
+        Ok(buckets)
+    }
+
+    async fn candidates(&self) -> Result<BTreeSet<String>> {
+        let mut listing = match self.client.read_dir(&self.store.root).await {
+            // R74: a user without a right to the root has its rights to subtrees, and the map names those.
+            Err(error) if error.errno() == Errno::EACCES => {
+                let map = self.client.map();
+                let name_in = |path: Vec<u8>| {
+                    Some(Path::new(OsStr::from_bytes(&path)).strip_prefix(&self.store.root).ok()?.to_str()?.to_owned())
+                };
+                return Ok(map.subtrees.keys().filter_map(|id| name_in(map.path_of(*id).to_vec())).collect());
+            }
+            listing => listing?,
+        };
+        let mut names = BTreeSet::new();
+        while let Some(entry) = listing.next_entry().await? {
+            names.extend(entry.file_name().into_string().ok().filter(|_| entry.kind() == FileKind::Directory));
+        }
+        Ok(names)
+    }
+
+    /// Removes the uploads that have got no part for some time, as far as the user may.
+    pub async fn expire_uploads(&self, age: Duration) -> Result<()> {
+        let mut outcome = Ok(());
+        for (name, _) in self.list().await? {
+            outcome = outcome.and(self.get(&name)?.expire_uploads(age).await);
+        }
+        outcome
+    }
+}
+
+fn not_empty() -> Error {
+    Code::BucketNotEmpty
+        .because("the bucket has keys, or entries that only `pando ls` and a mount show: remove them first")
+}
+
+impl Bucket {
+    /// Creates the bucket unless it exists. Tools try that before each upload, also without the right to it.
+    pub async fn create(&self) -> Result<()> {
+        match self.client.put_dir(&self.dir, &PutOptions::default().condition(Condition::ABSENT)).await {
+            Err(error) if self.head().await.is_err() => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes a bucket without keys, with its uploads and its empty directories.
+    pub async fn remove(&self) -> Result<()> {
+        self.head().await?;
+        // The first attempt shows whether the user may remove the bucket at all.
+        match self.client.remove_dir(&self.dir).await {
+            Err(error) if error.errno() == Errno::ENOTEMPTY => {}
+            outcome => return if_present(outcome).map(drop),
+        }
+        if !self.list(&Query::default(), 1).await?.is_empty() {
+            return Err(not_empty());
+        }
+        let dirs = self.directories().await?;
+        self.expire_uploads(Duration::ZERO).await?;
+        for dir in dirs.into_iter().rev() {
+            let Some(found) = self.stat(&dir).await? else { continue };
+            if is_directory_object(&found) && !dir.is_empty() {
+                return Err(not_empty());
+            }
+            match self.client.remove_dir_if(self.path(&dir), Condition::tagged(found.tag())).await {
+                Err(error) if matches!(error.errno(), Errno::ENOTEMPTY | Errno::ECANCELED) => return Err(not_empty()),
+                outcome => _ = if_present(outcome)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns all directories, from the bucket down. Fails if there is anything else but uploads.
+    async fn directories(&self) -> Result<Vec<String>> {
+        let mut waiting = vec![String::new()];
+        let mut dirs = Vec::new();
+        while let Some(dir) = waiting.pop() {
+            let Some(mut listing) = if_present(self.client.read_dir(self.path(&dir)).await)? else { continue };
+            while let Some(entry) = listing.next_entry().await? {
+                let name = str::from_utf8(entry.name())
+                    .ok()
+                    .filter(|_| entry.kind() == FileKind::Directory)
+                    .ok_or_else(not_empty)?;
+                if !name.starts_with(UPLOADS_PREFIX) {
+                    waiting.push(format!("{dir}{name}/"));
+                }
+            }
+            dirs.push(dir);
+        }
+        Ok(dirs)
+    }
+}

@@ -1,0 +1,204 @@
+//! The keys of a bucket in the order of S3 (R149).
+//!
+//! A rank lists by names, but a directory sorts as `name/`. So `a.b` comes before `a/x`. The walk holds each entry back
+//! until no later name can come before it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use pando_proto::mds::{Attr, DirEntry, FileKind, ReaddirRequest};
+use pando_proto::{MAX_NAME_BYTES, is_file_name};
+
+use super::names::{MAX_KEY_BYTES, is_hidden};
+use super::{Bucket, IMPLICIT, Key, is_directory_object};
+use crate::error::{Code, Error, Result};
+
+/// No UTF-8 has this byte. So it sorts after all keys with the prefix before it.
+const BEYOND: u8 = 0xff;
+/// The further names of a first request, for those that are hidden or held back.
+const SPARE_ENTRIES: usize = if cfg!(test) { 0 } else { 16 };
+
+/// The keys that a client asks for. An empty text means none.
+#[derive(Debug, Default)]
+pub(crate) struct Query<'a> {
+    pub prefix: &'a str,
+    pub delimiter: &'a str,
+    pub after: &'a str,
+}
+
+impl Query<'_> {
+    /// Returns the common prefix that stands for a key.
+    pub fn group_of<'k>(&self, key: &'k str) -> Option<&'k str> {
+        let at = key.strip_prefix(self.prefix)?.find(self.delimiter).filter(|_| !self.delimiter.is_empty())?;
+        Some(&key[..self.prefix.len() + at + self.delimiter.len()])
+    }
+
+    /// Returns the place after which the listing goes on, once it has passed a key.
+    fn place_after(&self, key: &str) -> Vec<u8> {
+        self.group_of(key).map_or_else(|| key.into(), |group| [group.as_bytes(), &[BEYOND]].concat())
+    }
+}
+
+/// An object, or without attributes a common prefix.
+pub(crate) struct Listed {
+    pub key: String,
+    pub attr: Option<Attr>,
+}
+
+/// A directory on the way to the present key.
+struct Level {
+    /// The start of its keys: empty, or ending with a slash.
+    dir: String,
+    /// The entries that were read and not yet passed. The name of a directory has its slash.
+    held: BTreeMap<String, Option<Attr>>,
+    /// The name after which the next page begins, unless no further name is needed.
+    cursor: Option<Vec<u8>>,
+    page_entries: usize,
+}
+
+impl Level {
+    fn hold(&mut self, entries: Vec<DirEntry>, name_prefix: &str) {
+        for entry in entries {
+            let Some(name) =
+                str::from_utf8(&entry.name).ok().filter(|it| it.starts_with(name_prefix) && !is_hidden(it))
+            else {
+                continue;
+            };
+            match entry.kind() {
+                FileKind::File => self.held.insert(name.to_owned(), entry.attr),
+                FileKind::Directory => self.held.insert(format!("{name}/"), entry.attr),
+                _ => None,
+            };
+        }
+    }
+}
+
+struct Walk<'a> {
+    bucket: &'a Bucket,
+    query: &'a Query<'a>,
+    /// Only greater keys are still wanted.
+    place: Vec<u8>,
+    found: Vec<Listed>,
+    limit: usize,
+}
+
+impl Bucket {
+    /// Returns the first `limit` objects and common prefixes of a query.
+    pub async fn list(&self, query: &Query<'_>, limit: usize) -> Result<Vec<Listed>> {
+        let mut walk = Walk { bucket: self, query, place: query.place_after(query.after), found: Vec::new(), limit };
+        let top = &query.prefix[..query.prefix.rfind('/').map_or(0, |at| at + 1)];
+        if (top.is_empty() || Key::to_read(top).is_ok()) && walk.has_keys_below(query.prefix) {
+            walk.run(top).await?;
+        }
+        if walk.found.is_empty()
+            && let error @ Error { code: Code::NoSuchBucket, .. } = self.missing(Code::NoSuchKey).await
+        {
+            return Err(error);
+        }
+        Ok(walk.found)
+    }
+}
+
+impl Walk<'_> {
+    fn is_due(&self, key: &str) -> bool {
+        key.as_bytes() > &self.place[..]
+    }
+
+    fn has_keys_below(&self, start: &str) -> bool {
+        self.is_due(start) || self.place.strip_prefix(start.as_bytes()).is_some_and(|rest| rest != [BEYOND])
+    }
+
+    fn add(&mut self, key: &str, attr: Option<Attr>) {
+        self.place = self.query.place_after(key);
+        self.found.push(Listed { key: key.to_owned(), attr });
+    }
+
+    async fn run(&mut self, top: &str) -> Result<()> {
+        if top == self.query.prefix
+            && self.is_due(top)
+            && let Some(attr) = self.bucket.stat(top).await?.filter(is_directory_object)
+        {
+            self.add(top, Some(attr));
+        }
+        let mut levels = vec![self.enter(top.to_owned()).await?];
+        while self.found.len() < self.limit
+            && let Some(level) = levels.last_mut()
+        {
+            match self.next_in(level).await? {
+                Some((key, attr)) => levels.extend(self.visit(key, attr).await?),
+                None => drop(levels.pop()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists an entry if it is due. Returns the directory that the walk has to enter.
+    async fn visit(&mut self, key: String, mut attr: Option<Attr>) -> Result<Option<Level>> {
+        let is_dir = key.ends_with('/');
+        // A killed gateway can leave a parent without its key.
+        let is_left_over = attr.is_some_and(|it| is_dir && it.digest == Some(IMPLICIT) && it.entries == 0);
+        if key.len() > MAX_KEY_BYTES || is_left_over || !(self.is_due(&key) || is_dir && self.has_keys_below(&key)) {
+            return Ok(None);
+        }
+        if let Some(group) = self.query.group_of(&key) {
+            self.add(group, None);
+            return Ok(None);
+        }
+        if attr.is_none() {
+            // R15: only another subtree has the attributes.
+            attr = self.bucket.stat(&key).await?;
+        }
+        let is_object =
+            attr.is_some_and(|it| if is_dir { is_directory_object(&it) } else { it.kind() == FileKind::File });
+        if is_object && self.is_due(&key) {
+            self.add(&key, attr);
+        }
+        if is_dir && attr.is_some_and(|it| it.entries > 0) { self.enter(key).await.map(Some) } else { Ok(None) }
+    }
+
+    /// Returns the start that the names in a directory need.
+    fn name_prefix(&self, dir: &str) -> &str {
+        self.query.prefix.strip_prefix(dir).unwrap_or_default()
+    }
+
+    /// Begins a directory at the present place.
+    async fn enter(&self, dir: String) -> Result<Level> {
+        let name_prefix = self.name_prefix(&dir);
+        let start = self.place.strip_prefix(dir.as_bytes()).unwrap_or_default().max(name_prefix.as_bytes());
+        let cursor = start.split_inclusive(|byte| *byte == b'/').next().unwrap_or_default();
+        // These names are not after the cursor, but their keys can be: `a/x` follows `a.b`.
+        let ends =
+            (1..=cursor.len().min(MAX_NAME_BYTES)).filter(|end| cursor.get(*end).is_none_or(|next| *next <= b'/'));
+        let earlier = ends
+            .map(|end| &cursor[..end])
+            .filter(|name| is_file_name(name) && name.starts_with(name_prefix.as_bytes()));
+        let only_names = Vec::from_iter(earlier.map(Bytes::copy_from_slice));
+        let page_entries = self.limit.saturating_sub(self.found.len()).max(1) + SPARE_ENTRIES;
+        let mut level = Level { dir, held: BTreeMap::new(), cursor: Some(cursor.to_vec()), page_entries };
+        if !only_names.is_empty() {
+            let page = self.bucket.read_page(&level.dir, ReaddirRequest { only_names, ..Default::default() }).await?;
+            level.hold(page.entries, name_prefix);
+        }
+        Ok(level)
+    }
+
+    /// Returns the next entry of a directory, with its key.
+    async fn next_in(&self, level: &mut Level) -> Result<Option<(String, Option<Attr>)>> {
+        let name_prefix = self.name_prefix(&level.dir);
+        while let Some(cursor) = level.cursor.as_deref()
+            && level.held.keys().next().is_none_or(|first| first.as_bytes() > cursor)
+        {
+            // The names of a common prefix that is listed already are skipped.
+            let passed = self.place.strip_prefix(level.dir.as_bytes()).filter(|rest| rest.ends_with(&[BEYOND]));
+            let after = cursor.max(passed.unwrap_or_default());
+            let after = Bytes::copy_from_slice(&after[..after.len().min(MAX_NAME_BYTES)]);
+            let limit = level.page_entries.try_into().unwrap_or(u32::MAX);
+            let page = self.bucket.read_page(&level.dir, ReaddirRequest { after, limit, ..Default::default() }).await?;
+            let last = page.entries.last().filter(|last| !page.end && last.name.starts_with(name_prefix.as_bytes()));
+            level.cursor = last.map(|last| last.name.to_vec());
+            level.page_entries = level.page_entries.saturating_mul(2);
+            level.hold(page.entries, name_prefix);
+        }
+        Ok(level.held.pop_first().map(|(name, attr)| (format!("{}{name}", level.dir), attr)))
+    }
+}

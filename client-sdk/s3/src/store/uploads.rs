@@ -1,0 +1,250 @@
+//! Uploads in parts (R150). `.pando-s3-UID/ID/` in the bucket has a file for each part.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use pando_client::{Condition, Digest, Errno};
+use pando_proto::mds::{Attr, DirEntry, FileKind, ReaddirRequest};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+
+use super::names::UPLOADS_PREFIX;
+use super::{Bucket, Content, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query};
+use crate::error::{Code, Error, Result, if_present};
+use crate::headers::{Headers, XATTR};
+
+pub(crate) const MAX_PARTS: u32 = 10_000;
+const ID_DIGITS: usize = 32;
+/// The header of an upload that has its key, and that of an object which names its upload.
+const KEY_HEADER: &str = "key";
+const ID_HEADER: &str = "upload";
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+const PARALLEL_REMOVALS: usize = 16;
+
+/// An upload that has existed a moment ago.
+pub(crate) struct Upload<'a> {
+    bucket: &'a Bucket,
+    dir: String,
+    /// The headers for the object.
+    pub headers: Headers,
+}
+
+/// A stored part.
+pub(crate) struct Part {
+    pub number: u32,
+    pub object: Object,
+}
+
+fn is_id(text: &str) -> bool {
+    text.len() == ID_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+fn key_in(headers: &Headers) -> Option<String> {
+    Some(percent_decode_str(headers.get(KEY_HEADER)?).decode_utf8().ok()?.into_owned())
+}
+
+fn now() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+fn named_object(entry: DirEntry) -> Option<(String, Object)> {
+    let xattr = entry.details.iter().flat_map(|it| &it.xattrs).find(|it| it.name == XATTR);
+    let object = Object::new(entry.attr.unwrap_or_default(), xattr.map_or(&[], |it| &it.value));
+    Some((String::from_utf8(entry.name.into()).ok()?, object))
+}
+
+impl Bucket {
+    /// Returns the directory of this user's uploads. Only the user may enter it.
+    fn own_uploads(&self) -> String {
+        format!("{UPLOADS_PREFIX}-{}", self.client.caller().unwrap_or_default().uid)
+    }
+
+    /// Returns the entries of a directory after a name, with their headers.
+    fn entries<'a>(&'a self, dir: &'a str, after: &str) -> BoxStream<'a, Result<(String, Object)>> {
+        let pages = stream::try_unfold(Some(Bytes::from(after.to_owned())), move |after| async move {
+            let Some(after) = after else { return Result::<_>::Ok(None) };
+            let page = self
+                .read_page(dir, ReaddirRequest { after, limit: 128, want_details: true, ..Default::default() })
+                .await?;
+            let next = page.entries.last().filter(|_| !page.end).map(|last| last.name.clone());
+            Ok(Some((stream::iter(page.entries.into_iter().filter_map(named_object).map(Ok)), next)))
+        });
+        // R15: the root of a subtree is listed without its attributes.
+        let complete = move |(name, object): (String, Object)| async move {
+            if object.attr.ino != 0 {
+                return Ok(Some((name, object)));
+            }
+            let path = format!("{dir}/{name}");
+            let xattr = self.xattr_of(&path).await?.unwrap_or_default();
+            Ok(self.stat(&path).await?.map(|attr| (name, Object::new(attr, &xattr))))
+        };
+        pages.try_flatten().try_filter_map(complete).boxed()
+    }
+
+    /// Begins an upload, and returns its id. The ids sort by their times.
+    pub async fn begin_upload(&self, key: Key<'_>, mut headers: Headers) -> Result<String> {
+        let id = format!("{:016x}{:016x}", now().as_nanos(), rand::random::<u64>());
+        headers.set(KEY_HEADER, utf8_percent_encode(key.0, ESCAPED).to_string());
+        let options = headers.to_options(IMPLICIT).condition(Condition::ABSENT);
+        let uploads = self.path(&self.own_uploads());
+        // The end of another upload may remove the directory again.
+        for _ in 0..MAX_ATTEMPTS {
+            match self.client.put_dir(uploads.join(&id), &options).await {
+                Err(error) if error.errno() == Errno::ENOENT => {}
+                outcome => return Ok(outcome.map(|_| id)?),
+            }
+            match self.client.create_dir_with_mode(&uploads, 0o700).await {
+                Err(error) if error.errno() == Errno::ENOENT => _ = self.head().await?,
+                Err(error) if error.errno() != Errno::EEXIST => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Err(Error::changing())
+    }
+
+    pub async fn upload(&self, key: Key<'_>, id: &str) -> Result<Upload<'_>> {
+        let dir = format!("{}/{id}", self.own_uploads());
+        let xattr = if is_id(id) { self.xattr_of(&dir).await? } else { None };
+        let mut headers = Headers::decode(&xattr.unwrap_or_default());
+        if key_in(&headers).as_deref() != Some(key.0) {
+            return Err(self.missing(Code::NoSuchUpload).await);
+        }
+        headers.0.remove(KEY_HEADER);
+        headers.set(ID_HEADER, id);
+        Ok(Upload { bucket: self, dir, headers })
+    }
+
+    /// Returns the object of a key if this upload has made it.
+    pub async fn completed_by(&self, key: Key<'_>, id: &str) -> Result<Option<Object>> {
+        match self.find(key).await {
+            Err(error) if error.code == Code::ServiceUnavailable => Err(error),
+            found => Ok(found.ok().filter(|object| object.headers.get(ID_HEADER) == Some(id))),
+        }
+    }
+
+    /// Returns the first `limit` uploads and common prefixes, by key and id. A prefix has neither id nor attributes.
+    pub async fn list_uploads(
+        &self,
+        query: &Query<'_>,
+        after_id: &str,
+        limit: usize,
+    ) -> Result<BTreeMap<(String, String), Option<Attr>>> {
+        self.head().await?;
+        let mut found = BTreeMap::new();
+        let dir = self.own_uploads();
+        let mut entries = self.entries(&dir, "");
+        while let Some((id, upload)) = entries.try_next().await? {
+            let Some(key) = key_in(&upload.headers).filter(|key| key.starts_with(query.prefix)) else { continue };
+            let is_later = *key > *query.after || key == query.after && !after_id.is_empty() && *id > *after_id;
+            match query.group_of(&key) {
+                Some(group) if group > query.after => found.insert((group.to_owned(), String::new()), None),
+                None if is_later => found.insert((key, id), Some(upload.attr)),
+                _ => None,
+            };
+            if found.len() > limit {
+                found.pop_last();
+            }
+        }
+        Ok(found)
+    }
+
+    /// Removes the uploads of all users that have got no part for some time, as far as this user may.
+    pub(super) async fn expire_uploads(&self, age: Duration) -> Result<()> {
+        let unless_denied = |outcome: Result<()>| {
+            outcome.or_else(|error| if error.code == Code::AccessDenied { Ok(()) } else { Err(error) })
+        };
+        let before = if age.is_zero() { i64::MAX } else { now().saturating_sub(age).as_nanos() as i64 };
+        let sweeping = async {
+            let mut entries = self.entries("", UPLOADS_PREFIX);
+            while let Some((dir, _)) = entries.try_next().await?.filter(|(name, _)| name.starts_with(UPLOADS_PREFIX)) {
+                unless_denied(self.expire_in(&dir, before).await)?;
+            }
+            Ok(())
+        };
+        unless_denied(sweeping.await)
+    }
+
+    async fn expire_in(&self, uploads: &str, before: i64) -> Result<()> {
+        let mut entries = self.entries(uploads, "");
+        while let Some((id, upload)) = entries.try_next().await? {
+            if is_id(&id) && upload.attr.mtime < before {
+                self.remove_upload(&format!("{uploads}/{id}")).await?;
+            }
+        }
+        self.remove_if_empty(uploads).await.map(drop)
+    }
+
+    /// Returns true if the directory is gone.
+    async fn remove_if_empty(&self, dir: &str) -> Result<bool> {
+        if self.stat(dir).await?.is_some_and(|it| it.entries > 0) {
+            return Ok(false);
+        }
+        match self.client.remove_dir(self.path(dir)).await {
+            Err(error) if error.errno() == Errno::ENOTEMPTY => Ok(false),
+            outcome => if_present(outcome).map(|_| true),
+        }
+    }
+
+    async fn remove_upload(&self, dir: &str) -> Result<()> {
+        let remove = |(name, part): (String, Object)| async move {
+            let path = self.path(dir).join(name);
+            // A trash would keep the bytes. The removal works without this step, for example on a full disk.
+            if part.attr.kind() == FileKind::File && part.attr.nlink == 1 && part.attr.digest.is_some() {
+                let _ = self.client.truncate(&path, 0).await;
+            }
+            if_present(self.client.remove_file(path).await).map(drop)
+        };
+        // Further parts may still arrive.
+        for _ in 0..MAX_ATTEMPTS {
+            self.entries(dir, "").try_for_each_concurrent(PARALLEL_REMOVALS, remove).await?;
+            if self.remove_if_empty(dir).await? {
+                return Ok(());
+            }
+        }
+        Err(Error::changing())
+    }
+}
+
+impl Upload<'_> {
+    fn key_of(&self, number: u32) -> String {
+        format!("{}/{number:05}", self.dir)
+    }
+
+    pub async fn draft(&self, length: u64) -> Result<Draft> {
+        self.bucket.draft_in_first(&[&self.dir], length).await
+    }
+
+    /// Stores a part. It replaces an earlier copy only now.
+    pub async fn put_part(&self, number: u32, mut draft: Draft, (digest, headers): (Digest, &Headers)) -> Result<Attr> {
+        draft.await_writes(0).await?;
+        let path = self.bucket.path(&self.key_of(number));
+        match if_present(draft.put(&self.bucket.client, &path, &headers.to_options(digest)).await)? {
+            Some(made) => Ok(*made.as_proto()),
+            None => Err(self.bucket.missing(Code::NoSuchUpload).await),
+        }
+    }
+
+    /// Returns the parts after a number, in order.
+    pub fn parts(&self, after: u32) -> BoxStream<'_, Result<Part>> {
+        let entries = self.bucket.entries(&self.dir, &format!("{:05}", after.min(MAX_PARTS)));
+        entries
+            .try_filter_map(|(name, object)| async move { Ok(name.parse().ok().map(|number| Part { number, object })) })
+            .boxed()
+    }
+
+    /// Opens a part that still has this digest.
+    pub async fn open_part(&self, number: u32, digest: Digest) -> Result<Content> {
+        match self.bucket.open(Key(&self.key_of(number)), &|size| 0..size).await {
+            Ok((object, content)) if object.attr.digest == Some(digest) => Ok(content),
+            Err(error) if error.code != Code::NoSuchKey => Err(error),
+            _ => Err(Code::InvalidPart.because(format!("the part {number} has changed during the completion"))),
+        }
+    }
+
+    pub async fn remove(&self) -> Result<()> {
+        self.bucket.remove_upload(&self.dir).await?;
+        self.bucket.remove_if_empty(&self.bucket.own_uploads()).await.map(drop)
+    }
+}

@@ -1,0 +1,182 @@
+//! Puts and deletes, and the directories that come and go with them (R149).
+
+use pando_client::{Condition, Digest, Errno, Metadata, PutOptions};
+use pando_proto::mds::{Attr, FileKind};
+
+use super::{Bucket, Draft, IMPLICIT, Key, MAX_ATTEMPTS, is_directory_object};
+use crate::error::{Code, Error, Result, if_present};
+use crate::headers::{Headers, XATTR};
+
+/// Returns the condition that a name is still as it was found.
+fn unchanged(found: Option<&Attr>) -> Condition {
+    found.map_or(Condition::ABSENT, |attr| Condition::tagged(attr.tag()))
+}
+
+fn holds_for(condition: Option<Condition>, object: &Attr) -> bool {
+    condition.is_none_or(|it| it.exists && it.tag.is_none_or(|tag| tag == object.tag()))
+}
+
+impl Bucket {
+    /// Makes a draft the object of a key. Only the rank decides about the condition.
+    pub async fn put(
+        &self,
+        key: Key<'_>,
+        mut draft: Draft,
+        (digest, headers): (Digest, &Headers),
+        condition: Option<Condition>,
+    ) -> Result<Attr> {
+        draft.await_writes(0).await?;
+        let mut options = headers.to_options(digest).condition(condition);
+        if key.is_directory() && headers.0.is_empty() {
+            // A directory keeps its inode, and would keep its earlier headers.
+            options = options.xattr(XATTR, "");
+        }
+        let needs_object = condition.is_some_and(|it| it.exists);
+        let mut failure = Error::changing();
+        let mut has_made_parents = false;
+        for _ in 0..MAX_ATTEMPTS {
+            let outcome = match key.is_directory() {
+                true => Box::pin(self.put_directory(key, &options, condition)).await?,
+                false => draft.put(&self.client, &self.path(key.0), &options).await,
+            };
+            let error = match outcome {
+                Ok(made) => return Ok(*made.as_proto()),
+                Err(error) => error,
+            };
+            let prepared = match error.errno() {
+                Errno::ENOENT if needs_object => Err(self.missing(Code::NoSuchKey).await),
+                // A delete may remove the parents again at any time.
+                Errno::ENOENT => {
+                    has_made_parents = true;
+                    Box::pin(self.make_parents(key)).await
+                }
+                Errno::EEXIST | Errno::ECANCELED if key.is_directory() => Ok(()),
+                Errno::EISDIR if Box::pin(self.prune(key.0)).await => Ok(()),
+                _ => Err(error.into()),
+            };
+            if let Err(error) = prepared {
+                failure = error;
+                break;
+            }
+        }
+        if has_made_parents && failure.code != Code::ServiceUnavailable {
+            Box::pin(self.prune_parents(key)).await;
+        }
+        Err(failure)
+    }
+
+    /// Tries to make a directory an object. For a client, the key is absent while the directory is only a prefix.
+    async fn put_directory(
+        &self,
+        key: Key<'_>,
+        options: &PutOptions,
+        condition: Option<Condition>,
+    ) -> Result<pando_client::Result<Metadata>> {
+        let mut options = options.clone();
+        if let Some(Condition { exists, .. }) = condition {
+            let found = self.stat(key.0).await?;
+            match found.filter(is_directory_object) {
+                Some(object) if !holds_for(condition, &object) => return Err(Error::failed_condition()),
+                None if exists => return Err(self.missing(Code::NoSuchKey).await),
+                _ => options = options.condition(unchanged(found.as_ref())),
+            }
+        }
+        Ok(self.client.put_dir(self.path(key.0), &options).await)
+    }
+
+    /// Makes the missing parents of a key, unless a delete interferes.
+    async fn make_parents(&self, key: Key<'_>) -> Result<()> {
+        let parents = key.parents();
+        let mut missing = 0;
+        while missing < parents.len() && !self.make_parent(parents[missing]).await? {
+            missing += 1;
+        }
+        if missing == parents.len() {
+            self.head().await?;
+        }
+        for parent in parents[..missing].iter().rev() {
+            self.make_parent(parent).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns false if the directory above is missing.
+    async fn make_parent(&self, dir: &str) -> Result<bool> {
+        match self
+            .client
+            .put_dir(self.path(dir), &PutOptions::default().digest(IMPLICIT).condition(Condition::ABSENT))
+            .await
+        {
+            Err(error) if error.errno() == Errno::ENOENT => Ok(false),
+            Err(error) if error.errno() != Errno::EEXIST => Err(error.into()),
+            _ => Ok(true),
+        }
+    }
+
+    /// Removes the object of a key. A missing key is no error.
+    pub async fn delete(&self, key: Key<'_>, condition: Option<Condition>) -> Result<()> {
+        let has_existed = match key.is_directory() {
+            true => Box::pin(self.delete_directory(key, condition)).await?,
+            false => {
+                if_present(self.client.remove_file_if(self.path(key.0), condition.unwrap_or(Condition::PRESENT)).await)?
+                    .is_some()
+            }
+        };
+        if !has_existed && let error @ Error { code: Code::NoSuchBucket, .. } = self.missing(Code::NoSuchKey).await {
+            return Err(error);
+        }
+        self.prune_parents(key).await;
+        Ok(())
+    }
+
+    /// Removes an empty directory. One with entries stays as a prefix, and goes with its last key.
+    async fn delete_directory(&self, key: Key<'_>, condition: Option<Condition>) -> Result<bool> {
+        for _ in 0..MAX_ATTEMPTS {
+            let Some(found) = self.stat(key.0).await?.filter(|it| it.kind() == FileKind::Directory) else {
+                return Ok(false);
+            };
+            let is_object = is_directory_object(&found);
+            if !is_object && (found.entries > 0 || condition.is_some()) {
+                return Ok(false);
+            }
+            if !holds_for(condition, &found) {
+                return Err(Error::failed_condition());
+            }
+            let as_found = unchanged(Some(&found));
+            let outcome = match found.entries {
+                0 => self.client.remove_dir_if(self.path(key.0), as_found).await,
+                _ => self
+                    .client
+                    .put_dir(self.path(key.0), &PutOptions::default().digest(IMPLICIT).condition(as_found))
+                    .await
+                    .map(drop),
+            };
+            if !outcome.as_ref().is_err_and(|error| matches!(error.errno(), Errno::ENOTEMPTY | Errno::ECANCELED)) {
+                if_present(outcome)?;
+                // The last entry may have gone while the directory was still an object.
+                self.prune(key.0).await;
+                return Ok(true);
+            }
+        }
+        Err(Error::changing())
+    }
+
+    async fn prune_parents(&self, key: Key<'_>) {
+        for parent in key.parents() {
+            if !self.prune(parent).await {
+                break;
+            }
+        }
+    }
+
+    /// Removes a directory that a put has made as a parent, if it is empty. Returns true if it is gone.
+    async fn prune(&self, dir: &str) -> bool {
+        // Without the look, each attempt would merge the subtree of a busy directory.
+        match self.stat(dir).await {
+            Ok(Some(Attr { digest: Some(IMPLICIT), entries: 0, .. })) => {
+                if_present(self.client.remove_dir_if(self.path(dir), Condition::tagged(IMPLICIT)).await).is_ok()
+            }
+            found => matches!(found, Ok(None)),
+        }
+    }
+}

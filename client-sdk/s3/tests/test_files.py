@@ -1,0 +1,121 @@
+"""Objects beside a mount, and together with the other features."""
+
+import os
+import signal
+
+import pytest
+
+from rig import MIB, etag_of, refused, wait_for
+
+SIZES = [100, 100_000, 5 * MIB]
+
+
+@pytest.mark.parametrize("size", SIZES)
+def test_both_doors_and_a_rewrite_with_the_old_size_and_time(bucket, size):
+    data = os.urandom(size)
+    etags = {bucket.put("d/f", data, Metadata={"color": "red"}, ContentType="a/b")}
+    file = bucket.dir / "d/f"
+    assert (file.read_bytes(), etags, bucket.etag("d/f")) == (data, {etag_of(data)}, etag_of(data))
+    for turn in range(5):
+        before = file.stat()
+        with open(file, "r+b") as opened:
+            opened.write(b"turn %d" % turn)
+        os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+        # boto3 would find a checksum of the earlier content.
+        found = bucket.get_object(Key="d/f")
+        assert found["Body"].read() == b"turn %d" % turn + data[6:]
+        assert found["ETag"] not in etags and found["ETag"].endswith('-1"')
+        etags.add(found["ETag"])
+    assert (found["Metadata"], found["ContentType"]) == ({"color": "red"}, "a/b")
+    with refused("PreconditionFailed"):
+        bucket.put("d/f", IfMatch=etag_of(data))
+    bucket.put("d/f", b"last", IfMatch=found["ETag"])
+    assert (file.read_bytes(), bucket.head_object(Key="d/f")["Metadata"]) == (b"last", {})
+
+
+@pytest.mark.parametrize("size", SIZES)
+def test_a_trash_a_snapshot_a_clone_and_a_rename_keep_an_object(cluster, bucket, size):
+    data = os.urandom(size)
+    cluster.pando("trash", "on", bucket.path)
+    etag = bucket.put("d/f", data)
+    cluster.pando("snapshot", "create", bucket.path, "v1")
+    cluster.pando("clone", f"{bucket.path}/.snapshots/v1/d", f"{bucket.path}/clone")
+    bucket.put("d/f", b"new")
+    assert bucket.listed(Prefix=".snapshots/") == [".snapshots/v1/d/f"] and bucket.listed() == ["clone/f", "d/f"]
+    (bucket.dir / "clone/f").rename(bucket.dir / "clone/g")
+    for key in [".snapshots/v1/d/f", "clone/g"]:
+        assert (bucket.get(key), bucket.etag(key)) == (data, etag)
+        assert bucket.get(key, Range="bytes=-9") == data[-9:]
+    assert "d/f" in cluster.pando("trash", "ls", bucket.path)
+
+
+@pytest.mark.parametrize("size", SIZES)
+def test_a_put_leaves_other_hard_links_alone_also_in_another_subtree(cluster, bucket, size):
+    etag = bucket.put("far/f", b"old")
+    cluster.pin(f"{bucket.path}/far", 1)
+    for name in ["link", "last", "far/near"]:
+        (bucket.dir / name).hardlink_to(bucket.dir / "far/f")
+    assert [it["ETag"] for it in bucket.list_objects()["Contents"]] == [etag] * 4
+    with refused("InvalidRequest"):
+        bucket.put("link", IfMatch=etag)
+    for name in ["link", "far/near", "far/f"]:
+        bucket.put(name, bytes(size))
+        assert (bucket.get(name), bucket.get("last")) == (bytes(size), b"old")
+    assert sorted(os.listdir(bucket.dir)) == ["far", "last", "link"]
+
+
+def test_directories_go_with_their_keys_unless_somebody_has_made_them(bucket):
+    (bucket.dir / "own").mkdir()
+    keys = ["a.b", "a/x/y", "marked/", "marked/x", "own/new/x"]
+    for key in keys:
+        bucket.put(key)
+    assert bucket.listed(MaxKeys=1) == [it["Key"] for it in bucket.list_object_versions()["Versions"]] == keys
+    for key in ["a", "a/", "own/", "a.b/", "a.b/c"]:
+        with refused("NoSuchKey"):
+            bucket.get(key)
+    bucket.delete_objects(Delete={"Objects": [{"Key": key} for key in keys if key != "marked/"]})
+    assert sorted(os.listdir(bucket.dir)) == ["marked", "own"] and not os.listdir(bucket.dir / "own")
+    with refused("BucketNotEmpty"):
+        bucket.delete_bucket()
+    bucket.delete_object(Key="marked/")
+    bucket.create_multipart_upload(Key="forgotten")
+    bucket.delete_bucket()
+    for call in [bucket.put_object, bucket.get_object, bucket.delete_object, bucket.create_multipart_upload]:
+        with refused("NoSuchBucket"):
+            call(Key="a/b")
+
+
+def test_a_quota_gives_a_status_that_clients_do_not_repeat(cluster, gateway, bucket):
+    bucket.put("first", bytes(2 * MIB))
+    cluster.pando("quota", "set", bucket.path, "--bytes=1M")
+    wait_for(lambda: gateway.call("PUT", f"/{bucket.name}/more", bytes(MIB)) == "QuotaExceeded")
+    assert gateway.begin("PUT", f"/{bucket.name}/new/dir/small", b"x").getresponse().status == 403
+    assert not (bucket.dir / "new").exists()
+    bucket.delete_object(Key="first")
+
+
+def test_a_put_waits_for_the_lease_of_a_frozen_mount(cluster, bucket):
+    bucket.put("f", b"old")
+    assert (bucket.dir / "f").read_bytes() == b"old"
+    os.killpg(cluster.processes["mount"].pid, signal.SIGSTOP)
+    try:
+        bucket.put("f", b"new")
+    finally:
+        os.killpg(cluster.processes["mount"].pid, signal.SIGCONT)
+    wait_for(lambda: (bucket.dir / "f").read_bytes() == b"new")
+
+
+def test_ranges_and_conditions_of_reads(gateway, bucket):
+    etag = bucket.put("f", b"0123456789")
+    past = "Sat, 01 Jan 2000 00:00:00 GMT"
+    for headers, expected in [
+        ({"range": "bytes=2-3"}, b"23"),
+        ({"range": "bytes=8-99", "if-range": etag}, b"89"),
+        ({"range": "bytes=8-", "if-range": '"other"'}, b"0123456789"),
+        ({"range": "bytes=10-"}, "InvalidRange"),
+        ({"if-none-match": etag}, "304"),
+        ({"if-match": '"other"'}, "PreconditionFailed"),
+        ({"if-unmodified-since": past}, "PreconditionFailed"),
+        ({"if-unmodified-since": past, "if-match": etag}, b"0123456789"),
+    ]:
+        assert gateway.call("GET", f"/{bucket.name}/f", headers=headers) == expected, headers

@@ -1,0 +1,109 @@
+"""Several callers through two gateways, and processes that die (R148, R149)."""
+
+import http.client
+import os
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from rig import MIB, ROUNDS, etag_of, outcome, wait_for
+
+
+@pytest.mark.parametrize("header", ["if-none-match", "if-match"])
+def test_one_of_16_writers_wins_also_while_a_rank_dies(cluster, gateway, second, bucket, header):
+    etag = bucket.put("key")
+    cluster.pin(bucket.path, 2)
+    for turn in range(ROUNDS):
+        key, wanted = ("key", etag) if header == "if-match" else (f"{turn}/key", "*")
+        bodies = [b"%d %d." % (turn, writer) * (70_000 if writer == turn % 64 else 1) for writer in range(16)]
+        path, headers = f"/{bucket.name}/{key}", {header: wanted}
+        # All heads have arrived before any body is complete.
+        writers = [
+            it.begin("PUT", path, body[:-1], headers, len(body)) for it, body in zip([gateway, second] * 8, bodies)
+        ]
+        for writer in writers:
+            writer.send(b".")
+        if turn % 100 == 10:
+            cluster.kill("mds.2")
+            cluster.start_daemon("mds.2")
+        outcomes = [outcome(writer) for writer in writers]
+        assert outcomes.count("PreconditionFailed") == 15, outcomes
+        assert bucket.get(key) == bodies[outcomes.index(b"")]
+        etag = bucket.etag(key)
+
+
+def test_deletes_that_empty_directories_lose_no_put(gateway, second, bucket):
+    def work(caller):
+        dice = random.Random(caller)
+        for _ in range(ROUNDS * 50 // 8):
+            path = f"/{bucket.name}/{dice.choice(['a', 'a/b', 'c/d/e', 'f/g'])}/{caller}"
+            body = dice.randbytes(8)
+            steps = [("PUT", body), ("GET", b""), ("DELETE", b"")]
+            assert [dice.choice([gateway, second]).call(verb, path, sent) for verb, sent in steps] == [b"", body, b""]
+
+    list(ThreadPoolExecutor(8).map(work, range(8)))
+    assert not os.listdir(bucket.dir)
+
+
+def test_a_reader_gets_the_bytes_of_its_etag(second, bucket):
+    bucket.put("f")
+    writer = bucket.through(second.client())
+    sizes = [10, 100_000, MIB, 300_000] * 10 + [5 * MIB, 10] * 2
+    writing = ThreadPoolExecutor().submit(lambda: [writer.put("f", os.urandom(size)) for size in sizes])
+    while not writing.done():
+        found = bucket.get_object(Key="f")
+        assert etag_of(found["Body"].read()) == found["ETag"]
+    assert bucket.etag("f") == writing.result()[-1]
+
+
+def test_a_download_outlasts_a_put_and_breaks_off_after_a_write_in_place(gateway, bucket):
+    for key in ["replaced", "written"]:
+        (bucket.dir / key).write_bytes(b"1" * 40 * MIB)
+    replaced, written = (gateway.begin("GET", f"/{bucket.name}/{key}").getresponse() for key in ["replaced", "written"])
+    bucket.put("replaced")
+    with open(bucket.dir / "written", "r+b") as file:
+        file.write(b"2")
+    assert replaced.read().count(b"1") == 40 * MIB
+    with pytest.raises(http.client.IncompleteRead):
+        written.read()
+
+
+def test_an_upload_follows_its_directory_to_another_rank(cluster, gateway, bucket):
+    data = os.urandom(3 * MIB)
+    upload = gateway.begin("PUT", f"/{bucket.name}/d/f", data[:-1], length=len(data))
+    wait_for(lambda: gateway.metric("free_budget_bytes") == 127 * MIB)
+    bucket.put("d/other")
+    cluster.pin(f"{bucket.path}/d", 1)
+    upload.send(data[-1:])
+    assert (outcome(upload), bucket.etag("d/f"), etag_of(bucket.get("d/f"))) == (b"", etag_of(data), etag_of(data))
+
+
+def test_a_killed_gateway_leaves_nothing_after_the_expiry(cluster, bucket):
+    doomed = cluster.serve("doomed")
+    bucket.put("f", b"old")
+    upload = bucket.create_multipart_upload(Key="f")["UploadId"]
+    bucket.upload_part(Key="f", UploadId=upload, PartNumber=1, Body=bytes(MIB))
+    paths = ["f", "new/f", f"f?partNumber=2&uploadId={upload}"]
+    begun = [doomed.begin("PUT", f"/{bucket.name}/{path}", bytes(3 * MIB - 1), length=3 * MIB) for path in paths]
+    wait_for(lambda: doomed.metric("free_budget_bytes") == (128 - len(begun)) * MIB)
+    cluster.kill("doomed")
+    cluster.serve("sweeper", "--upload-expiry=1s")
+    wait_for(lambda: os.listdir(bucket.dir) == ["f"])
+    cluster.kill("sweeper")
+    assert bucket.get("f") == b"old"
+
+
+def test_a_cluster_that_does_not_answer_gives_503_and_never_a_missing_key(cluster, bucket):
+    impatient = cluster.serve("impatient", "--timeout=2s")
+    cluster.pando("subtree", "split", bucket.path)
+    for rank in range(3):
+        cluster.kill(f"mds.{rank}")
+    calls = [
+        impatient.begin(verb, f"/{bucket.name}/{key}") for verb, key in [("GET", "f"), ("GET", ""), ("DELETE", "f")]
+    ]
+    outcomes = [outcome(call) for call in calls]
+    for rank in range(3):
+        cluster.start_daemon(f"mds.{rank}")
+    assert outcomes == ["ServiceUnavailable"] * 3
+    wait_for(lambda: impatient.call("GET", f"/{bucket.name}/f") == "NoSuchKey")

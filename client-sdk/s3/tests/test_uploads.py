@@ -1,0 +1,114 @@
+"""Bodies with their hashes and chunks, and uploads in parts (R150)."""
+
+import base64
+import hashlib
+import os
+import socket
+import zlib
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from rig import MIB, outcome, refused, run
+
+CRC = "x-amz-checksum-crc32"
+
+
+def sha256(data):
+    return hashlib.sha256(data).hexdigest()
+
+
+def crc32(data):
+    return base64.b64encode(zlib.crc32(data).to_bytes(4, "big"))
+
+
+@pytest.mark.parametrize("size", [0, 10, 2 * MIB])
+def test_a_wrong_hash_stores_nothing(gateway, bucket, size):
+    for header, value, code in [
+        ("x-amz-content-sha256", sha256(b"other"), "XAmzContentSHA256Mismatch"),
+        ("content-md5", "A" * 22 + "==", "BadDigest"),
+        (CRC, crc32(b"other").decode(), "BadDigest"),
+        ("x-amz-checksum-unknown", "A", "NotImplemented"),
+    ]:
+        assert gateway.call("PUT", f"/{bucket.name}/d/f", bytes(size), {header: value}) == code
+    assert not os.listdir(bucket.dir)
+
+
+def test_trailers_and_lengths_of_unsigned_chunks_are_checked(gateway, bucket):
+    def put(end, length=5):
+        headers = {"x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "x-amz-trailer": CRC}
+        headers |= {"x-amz-decoded-content-length": str(length), "content-encoding": "gzip,aws-chunked"}
+        return gateway.call("PUT", f"/{bucket.name}/f", b"5\r\nhello\r\n" + end, headers)
+
+    right, wrong = (b"0\r\n%s:%s\r\n\r\n" % (CRC.encode(), crc32(data)) for data in [b"hello", b"other"])
+    assert [put(b""), put(b"0\r\n\r\n"), put(right, 4), put(right, 6)] == ["IncompleteBody"] * 4
+    assert (put(wrong), bucket.listed()) == ("BadDigest", [])
+    assert (put(right), bucket.get("f"), bucket.head_object(Key="f")["ContentEncoding"]) == (b"", b"hello", "gzip")
+
+
+def test_signed_chunks_are_checked_and_limited(gateway, bucket):
+    def put(chunks, change=lambda body: body):
+        headers = {"x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"}
+        headers["x-amz-decoded-content-length"] = str(sum(map(len, chunks)))
+        signer, request = gateway.sign("PUT", f"/{bucket.name}/f", headers)
+        start = ["AWS4-HMAC-SHA256-PAYLOAD", request.context["timestamp"], signer.credential_scope(request)]
+        signature, body = request.headers["Authorization"][-64:], b""
+        for chunk in chunks:
+            signature = signer.signature("\n".join([*start, signature, sha256(b""), sha256(chunk)]), request)
+            body += b"%x;chunk-signature=%s\r\n%s\r\n" % (len(chunk), signature.encode(), chunk)
+        return outcome(gateway.send("PUT", f"/{bucket.name}/f", request.headers.items(), change(body)))
+
+    assert put([b"hello", b""], lambda body: body.replace(b"hello", b"other")) == "SignatureDoesNotMatch"
+    assert put([b"hello", b""], lambda _: b"5\r\nother\r\n0\r\n\r\n") == put([b"hello"]) == "IncompleteBody"
+    assert (put([bytes(16 * MIB + 1), b""]), bucket.listed()) == ("EntityTooLarge", [])
+    assert (put([bytes(MIB), b"hello", b""]), bucket.get("f")) == (b"", bytes(MIB) + b"hello")
+
+
+def test_boto3_with_tls_and_trailers(cluster, bucket, tmp_path):
+    pem, file = tmp_path / "s3.pem", tmp_path / "file"
+    names = ["-subj", "/CN=s3", "-addext", "subjectAltName=IP:127.0.0.1"]
+    pem.touch(0o600)
+    pem.write_text(run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-keyout", "-", *names))
+    secure = bucket.through(cluster.serve("secure", "--http-cert", pem).client(verify=str(pem)))
+    for size in [0, 10, 9 * MIB]:
+        file.write_bytes(os.urandom(size))
+        secure.upload_file(Filename=file, Key="f")
+        secure.copy(CopySource={"Bucket": bucket.name, "Key": "f"}, Key="copy")
+        found = secure.get_object(Key="f")
+        assert found["Body"].read() == secure.get("copy") == file.read_bytes()
+        assert "ChecksumCRC32" in found and "ContentEncoding" not in found
+
+
+def test_a_broken_part_keeps_its_earlier_copy_and_a_completion_can_be_repeated(cluster, gateway, second, bucket):
+    cluster.pando("trash", "on", bucket.path)
+    upload = {"Key": "d/f", "UploadId": bucket.create_multipart_upload(Key="d/f", Metadata={"a": "b"})["UploadId"]}
+    bodies = {2: os.urandom(5 * MIB), 9: b"unused", 10_000: b"end"}
+    first, unused, last = (
+        {"PartNumber": number, "ETag": bucket.upload_part(PartNumber=number, Body=body, **upload)["ETag"]}
+        for number, body in bodies.items()
+    )
+    path = f"/{bucket.name}/d/f?partNumber=2&uploadId={upload['UploadId']}"
+    broken = gateway.begin("PUT", path, bytes(3 * MIB), length=5 * MIB)
+    broken.sock.shutdown(socket.SHUT_WR)
+    assert b" 200 " not in broken.sock.recv(100)
+    assert [it["Size"] for it in bucket.list_parts(PartNumberMarker=2, **upload)["Parts"]] == [6, 3]
+    assert [it["Key"] for it in bucket.list_multipart_uploads()["Uploads"]] == ["d/f"] and not bucket.listed()
+
+    def complete(door, parts=(first, last)):
+        return door.complete_multipart_upload(MultipartUpload={"Parts": parts}, IfNoneMatch="*", **upload)["ETag"]
+
+    wrong = {**first, "ETag": last["ETag"]}
+    for code, parts in {
+        "InvalidPartOrder": [last, first],
+        "EntityTooSmall": [unused, last],
+        "InvalidPart": [wrong],
+    }.items():
+        with refused(code):
+            complete(bucket, parts)
+    md5 = hashlib.md5(hashlib.md5(bodies[2]).digest() + hashlib.md5(b"end").digest()).hexdigest()
+    racing = list(ThreadPoolExecutor().map(complete, [bucket, bucket.through(second.client())]))
+    assert [*racing, complete(bucket)] == [f'"{md5}-2"'] * 3
+    assert (bucket.get("d/f"), bucket.head_object(Key="d/f")["Metadata"]) == (bodies[2] + b"end", {"a": "b"})
+    assert os.listdir(bucket.dir) == ["d"] and str(5 * MIB) not in cluster.pando("--json", "trash", "ls", bucket.path)
+    with refused("NoSuchUpload"):
+        complete(bucket, [first])
