@@ -196,6 +196,10 @@ impl Client {
         self.deadline
     }
 
+    pub(crate) fn follows_symlinks(&self) -> bool {
+        !self.caller.follows_no_symlink
+    }
+
     /// Runs an operation on a path. Errors name the path that the caller gave.
     pub(crate) async fn run(&self, op: Op, path: &Checked) -> Result<Answer> {
         Ok(self.run_at(op, path).await?.answer)

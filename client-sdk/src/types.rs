@@ -126,7 +126,8 @@ impl Metadata {
     pub fn digest(&self) -> Option<mds::Digest> {
         self.as_proto().digest
     }
-    /// A value for [`Condition::tagged`](crate::Condition::tagged). It changes with each change of the content.
+    /// A value for [`Condition::tagged`](crate::Condition::tagged). It changes with each change of the content that has
+    /// reached the cluster.
     pub fn tag(&self) -> mds::Digest {
         self.as_proto().tag()
     }

@@ -131,24 +131,7 @@ pub struct TcpNet;
 
 impl Net for TcpNet {
     fn bind(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Listener>> {
-        Box::pin(async move {
-            let listener = tokio::net::TcpListener::bind(address)
-                .await
-                .map_err(|error| io::Error::new(error.kind(), bind_help(address, &error)))?;
-            let local = listener.local_addr()?;
-            let incoming = futures_util::stream::unfold(listener, |listener| async move {
-                let accepted = listener.accept().await.and_then(|(stream, peer)| {
-                    stream.set_nodelay(true)?;
-                    Ok(BoxIo::of(stream, peer.ip()))
-                });
-                if accepted.is_err() {
-                    // The usual cause is a lack of file descriptors. The pause prevents a busy loop.
-                    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-                }
-                Some((accepted, listener))
-            });
-            Ok(Listener { local, incoming: Box::pin(incoming) })
-        })
+        Box::pin(listen(address, |_| Ok(())))
     }
 
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<BoxIo>> {
@@ -162,6 +145,30 @@ impl Net for TcpNet {
     fn look_up(&self, address: String) -> BoxFuture<'static, io::Result<()>> {
         Box::pin(async move { resolve(&address).await.map(drop) })
     }
+}
+
+/// Listens with TCP. The connections inherit the options that `prepare` sets.
+pub(crate) async fn listen(
+    address: SocketAddr,
+    prepare: fn(&tokio::net::TcpListener) -> io::Result<()>,
+) -> io::Result<Listener> {
+    let listener = tokio::net::TcpListener::bind(address)
+        .await
+        .map_err(|error| io::Error::new(error.kind(), bind_help(address, &error)))?;
+    prepare(&listener)?;
+    let local = listener.local_addr()?;
+    let incoming = futures_util::stream::unfold(listener, |listener| async move {
+        let accepted = listener.accept().await.and_then(|(stream, peer)| {
+            stream.set_nodelay(true)?;
+            Ok(BoxIo::of(stream, peer.ip()))
+        });
+        if accepted.is_err() {
+            // The usual cause is a lack of file descriptors. The pause prevents a busy loop.
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+        Some((accepted, listener))
+    });
+    Ok(Listener { local, incoming: Box::pin(incoming) })
 }
 
 fn bind_help(address: SocketAddr, error: &io::Error) -> String {

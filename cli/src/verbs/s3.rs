@@ -80,6 +80,10 @@ impl Running {
         if args.keys.is_some() && session.names_user {
             return Err(Failure::Usage("each key has its own user: use `pando s3 key add --as-user`".to_owned()));
         }
+        if args.keys.is_none() {
+            // This attempt explains a missing credential in the words of the command line.
+            session.client().await?.close().await?;
+        }
         let http_cert = args.http_cert.clone().filter(|_| args.http.is_some());
         let http = HttpFlags { http: args.http, http_name: None, http_cert }.parse(0).map_err(Failure::Usage)?;
         let metrics_port = HttpPort::bind(http.as_ref(), None, None).await?;

@@ -161,7 +161,12 @@ impl Entry {
 
     /// Returns true if all attributes that a mirror compares are equal.
     pub fn has_attributes_of(&self, other: &Self) -> bool {
-        self.attr.mtime == other.attr.mtime && self.has_permissions_of(other)
+        self.attr.mtime == other.attr.mtime && self.has_permissions_of(other) && !self.lacks_mark_of(other)
+    }
+
+    /// Returns true for a directory that could have the digest of another, and has not. S3 clients see that (R149).
+    pub fn lacks_mark_of(&self, other: &Self) -> bool {
+        self.is_dir() && self.attr.digest != other.attr.digest && self.dir.client().map().supports(Feature::Puts)
     }
 
     /// Returns true if at most the attributes and the bytes of a file differ.

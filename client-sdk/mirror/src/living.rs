@@ -15,8 +15,8 @@ use pando_proto::{Errno, Reason, acl, shown};
 
 use crate::entry::{Entry, permissions};
 use crate::error::{MirrorError, Result};
-use crate::own_names::{Proof, UNFINISHED_MODE};
-use crate::request::{request, wrong_answer};
+use crate::own_names::{PREFIX, Proof, UNFINISHED_MODE};
+use crate::request::{request, stat, wrong_answer};
 use crate::transfer::{Transfer, count};
 
 /// A change of the owner removes this attribute.
@@ -80,17 +80,21 @@ pub(crate) async fn remove_file(
     (known, proof): (&Entry, Proof),
     mode: RenameMode,
 ) -> Result<()> {
+    let _turn = if known.is_linked() { Some(transfer.turn_for_removal(known.attr.ino).await) } else { None };
     // A check under the old name would miss a write between the check and the removal.
     rename(place, aside, mode).await?;
     let removing = async {
         let found = check_attributes(aside, known, 1).await?;
-        if let Proof::Hash(hash) = proof
-            && transfer.hash(&Box::pin(aside.open_file()).await?).await? != hash
-        {
-            return Err(interference(known));
+        // A handle can still write. Other names keep such a write, and the round itself may change the file through them.
+        let is_last_name = found.nlink == 1;
+        if let Proof::Hash(hash) = proof {
+            let has_bytes = transfer.hash(&Box::pin(aside.open_file()).await?).await? == hash;
+            // Release 0.4 ignores the condition below.
+            if !has_bytes || is_last_name && stat(aside).await?.version != found.version {
+                return Err(interference(known));
+            }
         }
-        // A handle can still write. A file with other names keeps such a write, and the round changes its version.
-        let condition = (known.attr.nlink == 1).then(|| Condition::tagged(found.tag()).into());
+        let condition = is_last_name.then(|| Condition::tagged(found.tag()).into());
         match request!(aside, Unlink, UnlinkRequest { condition }) {
             Err(error) if error.errno() == Some(Errno::ECANCELED) => Err(interference(known)),
             outcome => Ok(outcome),
@@ -98,6 +102,8 @@ pub(crate) async fn remove_file(
     };
     match removing.await {
         Ok(unlinked) => unlinked.map(drop),
+        // A further rename would void the proof in the name of a leftover.
+        Err(error) if known.name().starts_with(PREFIX.as_bytes()) => Err(error),
         Err(error) => rename(aside, place, mode).await.and(Err(error)),
     }
 }
@@ -228,6 +234,15 @@ pub(crate) async fn set_attributes(inode: &Dir, present: Option<&Entry>, wanted:
     let Attr { uid, gid, mode, atime, mtime, .. } = wanted.attr;
     let [uid, gid, mode] = if sets_owner { [uid, gid, mode].map(Some) } else { [None; 3] };
     request!(inode, SetAttr, SetAttrRequest { uid, gid, mode, atime: Some(atime), mtime: Some(mtime) })?;
+
+    if present.is_some_and(|present| present.lacks_mark_of(wanted)) {
+        let content = Some(Content::Directory(true));
+        request!(
+            inode,
+            PutFile,
+            PutFileRequest { content, digest: wanted.attr.digest, condition: Some(Condition::PRESENT) }
+        )?;
+    }
 
     // 2. The old values go first, because all values of an inode share a limit.
     let is_removed = |xattr: &Xattr| sets_owner && xattr.name == CAPABILITY_XATTR && !wanted.is_dir();

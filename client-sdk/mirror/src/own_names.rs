@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
+use pando_cluster_map::Feature;
 use pando_cluster_map::mirrors::Mark;
 use pando_proto::mds::{Attr, Digest};
 use pando_proto::random::mix;
@@ -11,6 +12,7 @@ use crate::entry::Entry;
 use crate::error::Result;
 use crate::transfer::Transfer;
 
+pub(crate) const PREFIX: &str = ".pando-mirror-";
 /// The mode of a new inode until it has its attributes. The sticky bit is of no use on a private inode.
 pub(crate) const UNFINISHED_MODE: u32 = 0o1000;
 
@@ -67,7 +69,7 @@ pub(crate) struct OwnNames {
 
 impl OwnNames {
     pub fn new(state: Mark, attempt: u32) -> Self {
-        Self { prefix: format!(".pando-mirror-{}-", state.millis), attempt, count: Cell::new(0) }
+        Self { prefix: format!("{PREFIX}{}-", state.millis), attempt, count: Cell::new(0) }
     }
 
     /// Returns the name of the directory in the top through which other directories move.
@@ -92,6 +94,7 @@ impl OwnNames {
         let mut proofs = versions.map(Proof::Version).chain(entry.attr.digest.map(Proof::Digest)).chain([Proof::Empty]);
         Ok(!entry.is_file()
             || is_unfinished(&entry.attr)
+                && (entry.attr.digest.is_some() || !entry.dir.client().map().supports(Feature::Puts))
             || proofs.any(is_named)
             || is_named(Proof::by_reading(transfer, entry).await?))
     }

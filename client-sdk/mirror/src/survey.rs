@@ -215,7 +215,11 @@ impl<'a> Pass<'a> {
     async fn has_changed(&self, row: &Row, base: &Entry, present: &Entry, has_equal_contents: bool) -> Result<bool> {
         if !present.is_untouched_since(base) {
             let has_time = present.is_dir() || present.attr.mtime == base.attr.mtime;
-            if !has_time || !present.has_shape_of(base) || !present.has_permissions_of(base) {
+            if !has_time
+                || !present.has_shape_of(base)
+                || !present.has_permissions_of(base)
+                || present.lacks_mark_of(base)
+            {
                 return Ok(true);
             }
         }

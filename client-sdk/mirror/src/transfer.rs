@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::try_join;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_client::File;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Mutex, MutexGuard, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -63,6 +63,7 @@ pub(crate) struct Transfer {
     names: Semaphore,
     /// The sizes of the large files that are under way. An interrupted round loses their progress.
     large_files: Semaphore,
+    removals: [Mutex<()>; 32],
 }
 
 /// Returns the ranges of some data that have to be written to a new file.
@@ -87,6 +88,7 @@ impl Transfer {
             bytes_per_second,
             busy_until: Cell::new(Instant::now()),
             window,
+            removals: <_>::default(),
             names: Semaphore::new(PARALLEL_NAMES),
             large_files: Semaphore::new(2 * WINDOW_BYTES as usize),
         }
@@ -107,6 +109,11 @@ impl Transfer {
     pub async fn turn_for_large(&self, bytes: u64) -> Option<SemaphorePermit<'_>> {
         let weight = bytes.max(MIN_LARGE_FILE_BYTES).saturating_mul(PIECE_BYTES.end / self.piece_bytes());
         self.large_files.acquire_many(weight.min(WINDOW_BYTES.into()) as u32).await.ok()
+    }
+
+    /// Waits until no other name of a file is being removed. So one removal knows that it takes the last name.
+    pub async fn turn_for_removal(&self, ino: u64) -> MutexGuard<'_, ()> {
+        self.removals[ino as usize % self.removals.len()].lock().await
     }
 
     /// Waits until the bandwidth allows so many bytes.

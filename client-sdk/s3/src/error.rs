@@ -9,6 +9,7 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Code {
     AccessDenied,
+    AuthorizationHeaderMalformed,
     BadDigest,
     BucketNotEmpty,
     EntityTooLarge,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pando_client::{Digest, PutOptions};
+use pando_proto::mds::Attr;
 
 use crate::error::{Code, Result};
 
@@ -10,8 +11,10 @@ use crate::error::{Code, Result};
 pub(crate) const XATTR: &str = "user.s3";
 pub(crate) const USER_PREFIX: &str = "x-amz-meta-";
 pub(crate) const CHECKSUM_PREFIX: &str = "x-amz-checksum-";
-/// The line that ties the checksums to a content.
-const DIGEST: &str = "digest";
+/// The line that ties some headers to a content. A write through a mount keeps the attribute, and so does `cp -a`.
+const STAMP: &str = "stamp";
+/// The user metadata in which sync tools keep the time or the hash of a content.
+const OF_CONTENT: [&str; 7] = ["mtime", "ctime", "md5chksum", "md5", "sha256", "s3cmd-attrs", "mc-attrs"];
 const STANDARD: [&str; 6] =
     ["cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"];
 const MAX_USER_BYTES: usize = 2 << 10;
@@ -26,14 +29,19 @@ pub(crate) fn is_of_client(name: &str) -> bool {
     STANDARD.contains(&name) || name.starts_with(USER_PREFIX)
 }
 
+fn describes_content(name: &str) -> bool {
+    name.starts_with(CHECKSUM_PREFIX) || name.strip_prefix(USER_PREFIX).is_some_and(|rest| OF_CONTENT.contains(&rest))
+}
+
+pub(crate) fn stamp_of(attr: &Attr) -> Digest {
+    attr.digest.unwrap_or_else(|| Digest::of_numbers(attr.size, attr.mtime.cast_unsigned()))
+}
+
 impl Headers {
     /// Takes the headers of a request that describe its object.
     pub fn of_client<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Self> {
         let mut headers = Self::default();
         for (name, value) in all.into_iter().filter(|(name, _)| is_of_client(name)) {
-            if name.parse::<http::HeaderName>().is_err() || value.parse::<http::HeaderValue>().is_err() {
-                return Err(Code::InvalidArgument.because("metadata must be valid as HTTP headers"));
-            }
             headers.set(name, value);
         }
         // The chunks belong to the request, and not to the object.
@@ -64,7 +72,7 @@ impl Headers {
     }
 
     fn encode(&self) -> String {
-        self.iter().filter(|(name, _)| *name != DIGEST).flat_map(|(name, value)| [name, ": ", value, "\n"]).collect()
+        self.iter().filter(|(name, _)| *name != STAMP).flat_map(|(name, value)| [name, ": ", value, "\n"]).collect()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
@@ -82,15 +90,24 @@ impl Headers {
     /// Returns the options that store the headers with a digest.
     pub fn to_options(&self, digest: Digest) -> PutOptions {
         let options = PutOptions::default().digest(digest);
-        let mut text = self.encode();
-        if self.iter().any(|(name, _)| name.starts_with(CHECKSUM_PREFIX)) {
-            text += &format!("{DIGEST}: {:x}\n", digest.low);
-        }
-        if text.is_empty() { options } else { options.xattr(XATTR, text) }
+        if self.0.is_empty() { options } else { options.xattr(XATTR, self.to_xattr(digest)) }
     }
 
-    /// Returns true if the checksums belong to the content with this digest.
-    pub fn were_stored_with(&self, digest: Digest) -> bool {
-        self.get(DIGEST).is_some_and(|text| u64::from_str_radix(text, 16) == Ok(digest.low))
+    pub fn to_xattr(&self, stamp: Digest) -> String {
+        let text = self.encode();
+        if self.iter().any(|(name, _)| describes_content(name)) {
+            format!("{text}{STAMP}: {:x}\n", stamp.low)
+        } else {
+            text
+        }
+    }
+
+    /// Reads the headers of a file, without those that describe an earlier content.
+    pub fn of_file(attr: &Attr, xattr: &[u8]) -> Self {
+        let mut headers = Self::decode(xattr);
+        if headers.get(STAMP).is_none_or(|text| u64::from_str_radix(text, 16) != Ok(stamp_of(attr).low)) {
+            headers.0.retain(|name, _| !describes_content(name));
+        }
+        headers
     }
 }

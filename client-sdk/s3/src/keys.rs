@@ -84,6 +84,12 @@ impl KeyDirectory {
         if is_name(name) { Ok(self.0.join(format!("{name}{SUFFIX}"))) } else { Err(rule.to_owned()) }
     }
 
+    /// Returns true for a fault of the machine, such as a lack of descriptors. It says nothing about the keys.
+    pub(crate) fn is_failing(&self) -> bool {
+        use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+        fs::read_dir(&self.0).is_err_and(|error| !matches!(error.kind(), NotFound | NotADirectory | PermissionDenied))
+    }
+
     /// Reads all keys, by their names.
     pub fn read_all(&self) -> Result<BTreeMap<String, Result<Key, String>>, String> {
         let files = fs::read_dir(&self.0).and_then(Iterator::collect::<io::Result<Vec<_>>>);

@@ -1,4 +1,4 @@
-//! [`Memory`]: the budget that all bodies share (R87).
+//! [`Memory`]: a budget that requests share (R87).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ const WAIT_LIMIT: Duration = Duration::from_secs(45);
 pub(crate) struct Memory(Arc<Semaphore>);
 
 /// A share of the budget, until it is dropped.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Reserved(Option<OwnedSemaphorePermit>);
 
 struct CountedBytes {
@@ -33,6 +33,10 @@ impl AsRef<[u8]> for CountedBytes {
 }
 
 impl Reserved {
+    pub fn covers(&self, bytes: usize) -> bool {
+        bytes <= self.0.as_ref().map_or(FREE_BYTES as usize, OwnedSemaphorePermit::num_permits)
+    }
+
     /// Returns bytes that keep the share for as long as any part of them exists.
     pub fn attach(self, data: Bytes) -> Bytes {
         match self.0 {
@@ -43,7 +47,7 @@ impl Reserved {
 }
 
 fn exhausted() -> Error {
-    Code::SlowDown.because("the memory for bodies is in use: try again, or raise --budget of the gateway")
+    Code::SlowDown.because("the gateway has no free memory: try again, raise its --budget, or run more gateways")
 }
 
 fn permits(bytes: u64) -> u32 {

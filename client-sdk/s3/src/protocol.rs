@@ -3,6 +3,7 @@
 mod calls;
 mod checksums;
 mod conditions;
+mod documents;
 mod guard;
 mod lists;
 mod multipart;
@@ -34,20 +35,19 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, S3Error, S3ErrorCode, S3Result};
 use tokio::time::{Instant, timeout};
 
+use self::documents::Document;
 use self::request_body::RequestBody;
 pub(crate) use self::stall::{STALL_LIMIT, Stall};
 use crate::error::{Code, Error, Result};
-use crate::memory::Reserved;
-use crate::store::Store;
+use crate::memory::Memory;
+use crate::store::{BUCKET_NAME_RULE, Store};
 use crate::users::{User, Users};
 
-const MAX_XML_BYTES: u64 = 4 << 20;
-/// A parsed document takes up to so many times its size.
-const XML_EXPANSION: u64 = 8;
 /// A longer copy begins its answer, and then sends a space at this interval. Clients wait about a minute for a byte.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for which the rest of a refused body is read. Many clients look at an answer only after their last byte.
 const DRAIN_LIMIT: Duration = Duration::from_secs(10);
+const REGION: &str = "us-east-1";
 const XML_DECLARATION: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
 
 /// The facts about one request that its layers share.
@@ -61,7 +61,7 @@ struct Exchange {
     is_copying: AtomicBool,
     /// The part of the body that nobody has read.
     unread: Mutex<Option<Incoming>>,
-    xml_memory: OnceLock<Reserved>,
+    document: Mutex<Document>,
 }
 
 impl From<Error> for S3Error {
@@ -79,11 +79,33 @@ fn to_response(error: Error) -> Response<Body> {
     response
 }
 
+/// Gives an error an id that leads to its line in the log. Returns that, and the code. The library's text may quote a secret.
+fn label_error(response: &mut Response<Body>) -> (u64, String) {
+    let id = rand::random::<u64>();
+    let document = response.body().bytes().unwrap_or_default();
+    let text = String::from_utf8_lossy(&document);
+    response.headers_mut().insert("x-amz-request-id", id.into());
+    let code = text.split_once("<Code>").and_then(|(_, rest)| rest.split('<').next()).unwrap_or_default();
+    let cure = match code {
+        _ if text.contains("<Message>") => None,
+        "SignatureDoesNotMatch" => Some("the secret is wrong, or a proxy has changed the request"),
+        "InvalidBucketName" => Some(BUCKET_NAME_RULE),
+        "KeyTooLongError" => Some("a key has up to 1,024 bytes"),
+        _ => None,
+    };
+    let message = cure.map(|cure| format!("<Message>{cure}</Message>")).unwrap_or_default();
+    // After `AuthorizationHeaderMalformed`, clients sign again for the region in the answer.
+    let end = format!("{message}<Region>{REGION}</Region><RequestId>{id}</RequestId></Error>");
+    *response.body_mut() = text.replace("</Error>", &end).into();
+    (id, code.to_owned())
+}
+
 /// The callbacks of the library.
 #[derive(Clone)]
 struct Handlers {
     users: Arc<Users>,
     store: Store,
+    documents: Memory,
 }
 
 #[async_trait::async_trait]
@@ -102,16 +124,8 @@ impl S3Access for Handlers {
         let operation = calls::OPERATIONS.iter().find(|it| **it == asked).ok_or_else(|| guard::unsupported(asked))?;
         let exchange = cx.extensions_mut().get::<Arc<Exchange>>().cloned().ok_or_else(guard::unsigned)?;
         exchange.admitted.get_or_init(|| (operation, user));
-        if matches!(*operation, "CreateBucket" | "DeleteObjects" | "CompleteMultipartUpload") {
-            let is_chunked =
-                cx.headers().contains_key(header::TRANSFER_ENCODING) || request_body::has_chunks(cx.headers());
-            let length = guard::text(cx.headers(), "content-length").and_then(|it| it.parse().ok()).unwrap_or(0);
-            if is_chunked || length > MAX_XML_BYTES {
-                return Err(Code::MalformedXML.because("an XML body has no chunks, and up to 4 MiB").into());
-            }
-            let reserved = self.store.memory.reserve(length * XML_EXPANSION).await?;
-            exchange.xml_memory.get_or_init(|| reserved);
-        }
+        let document = Document::admit(operation, cx.headers(), &self.documents).await?;
+        *exchange.document.lock() = document;
         Ok(())
     }
 }
@@ -119,7 +133,8 @@ impl S3Access for Handlers {
 /// See the [module](self).
 pub(crate) struct Service {
     library: S3Service,
-    store: Store,
+    documents: Memory,
+    chunks: Memory,
     durations: HistogramVec,
     answers: CounterVec,
     read_bytes: Counter,
@@ -130,16 +145,18 @@ pub(crate) struct Service {
 
 impl Service {
     pub fn new(users: Arc<Users>, store: Store, metrics: &Metrics) -> Self {
-        let handlers = Handlers { users, store: store.clone() };
+        let documents = Memory::new(documents::BUDGET_BYTES);
+        let handlers = Handlers { users, store, documents: documents.clone() };
         let mut config = S3Config::default();
-        config.xml_max_body_size = MAX_XML_BYTES as usize;
+        config.xml_max_body_size = documents::MAX_BYTES as usize;
         let mut builder = S3ServiceBuilder::new(handlers.clone());
         builder.set_config(Arc::new(StaticConfigProvider::new(config.into())));
         builder.set_auth(handlers.clone());
         builder.set_access(handlers);
         Self {
             library: builder.build(),
-            store,
+            documents,
+            chunks: Memory::new(request_body::BUDGET_BYTES),
             durations: metrics.histograms("request_duration_seconds", "Time until the head of an answer.", "operation"),
             answers: metrics.counters("answers_total", "Answers by their HTTP status.", "status"),
             read_bytes: metrics.counter("read_bytes_total", "Lengths of the objects and ranges in answers."),
@@ -175,8 +192,8 @@ impl Service {
         let sent_bytes = payload::length_of(request.headers());
         let mut response = self.call(request, &exchange).await;
         let status = response.status();
-        let (operation, key) =
-            exchange.admitted.get().map_or(("refused", None), |(operation, user)| (operation, Some(&user.name)));
+        let operation = exchange.operation();
+        let key = exchange.admitted.get().map(|(_, user)| &user.name);
         self.durations.with_label_values(&[operation]).observe(began.elapsed().as_secs_f64());
         self.answers.with_label_values(&[status.as_str()]).inc();
         match operation {
@@ -192,15 +209,29 @@ impl Service {
         // The query of a presigned URL is a secret, so only the path is logged.
         let is_failure = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED;
         let peer = peer.map(tracing::field::display);
+        let (id, code) = (status.as_u16() >= 400).then(|| label_error(&mut response)).unzip();
         let cause = exchange.failure.get().map(|error| &error.message);
         if (is_failure || status == StatusCode::FORBIDDEN)
             && let Some(times) = self.logs[usize::from(is_failure)].lock().count()
         {
-            tracing::warn!(peer, key, operation, path = uri.path(), cause, times, "{status}");
+            tracing::warn!(peer, key, operation, path = uri.path(), id, code, cause, times, "{status}");
         } else {
-            tracing::debug!(peer, key, operation, path = uri.path(), cause, "{status}");
+            tracing::debug!(peer, key, operation, path = uri.path(), id, code, cause, "{status}");
         }
         response
+    }
+
+    /// Corrects an answer of the library. It takes each fault of an XML body for its own.
+    fn amend(&self, mut response: Response<Body>, exchange: &Exchange) -> Result<Response<Body>> {
+        let document = std::mem::take(&mut *exchange.document.lock());
+        if response.status() == StatusCode::INTERNAL_SERVER_ERROR && document.is_unchecked() {
+            return Err(exchange.note(payload::wrong_hash()));
+        }
+        let is_object = response.status().is_success() && exchange.operation() == "GetObject";
+        if !is_object && let Some(bytes) = response.body().bytes().filter(|it| !it.is_empty()) {
+            *response.body_mut() = document.answer(bytes, &self.documents)?.into();
+        }
+        Ok(response)
     }
 
     async fn call(&self, request: Request<Incoming>, exchange: &Arc<Exchange>) -> Response<Body> {
@@ -209,7 +240,7 @@ impl Service {
         let expects_continue = head.headers.contains_key(header::EXPECT);
         let body = match is_empty {
             true => Body::empty(),
-            false => Body::http_body_unsync(RequestBody::new(incoming, &head.headers, &self.store.memory, exchange)),
+            false => Body::http_body_unsync(RequestBody::new(incoming, &head.headers, &self.chunks, exchange)),
         };
         head.extensions.insert(Arc::clone(exchange));
         let calling = async move {
@@ -219,11 +250,8 @@ impl Service {
                 .await
                 .map_err(|_| Code::InternalError.because("the answer is not valid as HTTP"))
         };
-        let mut response = match (calling.await, exchange.failure.get()) {
-            (Ok(response), Some(error)) if response.status().is_server_error() => to_response(error.clone()),
-            (Ok(response), _) => response,
-            (Err(error), _) => to_response(exchange.note(error)),
-        };
+        let mut response =
+            calling.await.and_then(|response| self.amend(response, exchange)).unwrap_or_else(to_response);
         let unread = exchange.unread.lock().take();
         let is_out_of_step = match unread {
             Some(mut rest) => {
@@ -243,6 +271,10 @@ impl Exchange {
     /// Notes an error, and returns the first one of the request.
     fn note(&self, error: Error) -> Error {
         self.failure.get_or_init(|| error).clone()
+    }
+
+    fn operation(&self) -> &'static str {
+        self.admitted.get().map_or("refused", |(operation, _)| operation)
     }
 
     fn user(&self) -> Result<&User> {

@@ -69,12 +69,7 @@ async fn first_session(users: &Users) -> Result<Client, Error> {
     for user in users.all() {
         match user.session().await {
             Err(error) if !error.is_retryable() => {
-                let cure = if user.key.credential.is_none() {
-                    "; a key gets its credential with `pando s3 key add --with`"
-                } else {
-                    ""
-                };
-                refusal = Error::explained(error.errno(), format!("the key {}: {}{cure}", user.name, error.message()));
+                refusal = Error::explained(error.errno(), format!("the key {}: {}", user.name, error.message()));
             }
             outcome => return Ok(outcome?),
         }

@@ -21,7 +21,7 @@ use pando_proto::mds::{Attr, FileKind, ReaddirRequest, ReaddirResponse};
 pub(crate) use self::buckets::Buckets;
 pub(crate) use self::draft::{Draft, WRITE_PIECE_BYTES};
 pub(crate) use self::listing::{Listed, Query};
-pub(crate) use self::names::{Key, is_bucket_name};
+pub(crate) use self::names::{BUCKET_NAME_RULE, Key, is_bucket_name};
 pub(crate) use self::reads::{Content, Object};
 pub(crate) use self::uploads::{MAX_PARTS, Part, Upload};
 use crate::error::{Code, Error, Result, if_present};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_client::{Caller, Client, ClientBuilder, ReconnectingClient};
+use pando_client::{Caller, Client, ClientBuilder, Errno, ReconnectingClient};
 use parking_lot::RwLock;
 use tokio::sync::OnceCell;
 
@@ -27,8 +27,14 @@ pub enum Keys {
 pub(crate) struct User {
     pub name: String,
     pub key: Key,
+    /// The name in the credential. A session follows a renewed file, but never to another identity.
+    identity: Option<String>,
     builder: ClientBuilder,
     session: OnceCell<ReconnectingClient>,
+}
+
+fn identity_of(key: &Key) -> Option<String> {
+    Some(pando_rpc::tls::identity_in(key.credential.as_deref()?).ok()?.name)
 }
 
 impl User {
@@ -39,14 +45,20 @@ impl User {
         if let Some(credential) = &key.credential {
             builder = builder.credential(credential);
         }
-        Arc::new(Self { name, key, builder, session: OnceCell::new() })
+        Arc::new(Self { name, identity: identity_of(&key), key, builder, session: OnceCell::new() })
     }
 
     /// Returns the present session. It still follows symlinks.
     pub async fn session(&self) -> pando_client::Result<Client> {
         let connecting = self.session.get_or_try_init(|| Box::pin(self.builder.clone().connect_reconnecting()));
         let late = |_| pando_proto::Error::new(pando_proto::Reason::Unavailable, "the gateway reaches no mon");
-        tokio::time::timeout(CONNECT_LIMIT, connecting).await.map_err(late)??.client().await
+        match tokio::time::timeout(CONNECT_LIMIT, connecting).await.map_err(late)? {
+            Err(error) if error.errno() == Errno::EACCES && self.key.credential.is_none() => {
+                let cure = "the cluster is secured: give the key a credential with `pando s3 key add NAME --with FILE`";
+                Err(pando_proto::Error::explained(Errno::EACCES, cure.to_owned()).into())
+            }
+            session => session?.client().await,
+        }
     }
 
     pub async fn close(&self) {
@@ -89,6 +101,9 @@ impl Users {
     /// Reads the keys again, and returns the causes for which some are not valid. An unchanged key keeps its session.
     fn reload(&self) -> BTreeSet<String> {
         let keys = match &self.source {
+            Keys::Directory(dir) if dir.is_failing() => {
+                return [format!("{} cannot be read now", dir.0.display())].into();
+            }
             Keys::Directory(dir) => dir.read_all().unwrap_or_else(|problem| [(String::new(), Err(problem))].into()),
             Keys::Single(key) => [("temporary".to_owned(), Ok(key.clone()))].into(),
         };
@@ -101,7 +116,10 @@ impl Users {
                     problems.insert(format!("{name} repeats the access key of another file: remove one of them"));
                 }
                 Ok(key) => {
-                    let known = self.find(&key.access_key).ok().filter(|known| known.key == key && known.name == name);
+                    let known = self
+                        .find(&key.access_key)
+                        .ok()
+                        .filter(|known| known.key == key && known.name == name && known.identity == identity_of(&key));
                     valid.insert(key.access_key.clone(), known.unwrap_or_else(|| User::new(name, key, &self.builder)));
                 }
             }
@@ -118,7 +136,7 @@ impl Users {
             let users = Arc::clone(self);
             let problems = tokio::task::spawn_blocking(move || users.reload()).await.unwrap_or_default();
             for problem in problems.difference(&told) {
-                tracing::warn!("a key is not in use: {problem}");
+                tracing::warn!("--keys: {problem}");
             }
             told = problems;
             for user in before {

@@ -13,7 +13,7 @@ SIZES = [100, 100_000, 5 * MIB]
 @pytest.mark.parametrize("size", SIZES)
 def test_both_doors_and_a_rewrite_with_the_old_size_and_time(bucket, size):
     data = os.urandom(size)
-    etags = {bucket.put("d/f", data, Metadata={"color": "red"}, ContentType="a/b")}
+    etags = {bucket.put("d/f", data, Metadata={"color": "red", "mtime": "1"}, ContentType="a/b")}
     file = bucket.dir / "d/f"
     assert (file.read_bytes(), etags, bucket.etag("d/f")) == (data, {etag_of(data)}, etag_of(data))
     for turn in range(5):
@@ -119,3 +119,15 @@ def test_ranges_and_conditions_of_reads(gateway, bucket):
         ({"if-unmodified-since": past, "if-match": etag}, b"0123456789"),
     ]:
         assert gateway.call("GET", f"/{bucket.name}/f", headers=headers) == expected, headers
+
+
+def test_new_metadata_keep_a_private_file_private(bucket):
+    file = bucket.dir / "f"
+    file.write_text("secret")
+    os.chown(file, 7, 7)
+    file.chmod(0o600)
+    before = file.stat()
+    bucket.copy_object(Key="f", CopySource=f"{bucket.name}/f", MetadataDirective="REPLACE", Metadata={"mtime": "1"})
+    assert (file.stat()[:7], bucket.head_object(Key="f")["Metadata"]) == (before[:7], {"mtime": "1"})
+    file.write_text("SECRET")
+    assert not bucket.head_object(Key="f")["Metadata"]

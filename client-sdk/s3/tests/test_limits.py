@@ -33,7 +33,10 @@ def test_a_gateway_under_a_cap_outlasts_them_all(cluster, bucket):
         file.truncate(1 << 30)
     writer = gateway.begin("PUT", f"{top}/f", bytes(MIB), length=1 << 30)
     reader = gateway.begin("GET", f"{top}/large").getresponse()
-    crowd = [gateway.begin(verb, f"{top}/large", length=size) for verb, size in [("GET", 0), ("PUT", 4 * MIB)] * 100]
+    crowd = [
+        gateway.begin(verb, f"{top}/large", bytes(size // MIB), length=size)
+        for verb, size in [("GET", 0), ("PUT", 4 * MIB)] * 100
+    ]
     wait_for(lambda: gateway.metric("free_budget_bytes") == 0)
     assert gateway.call("GET", f"{top}/f") == b"small"
     assert outcome(writer) == "RequestTimeout" and not any(b" 200 " in it.recv(100) for it in idle)

@@ -35,6 +35,9 @@ def test_a_presigned_url_allows_only_its_own_request(gateway, bucket):
     assert put(path, ("host", "other")) == put(path, ("x-amz-meta-a", b"\xff")) == "InvalidArgument"
     assert put(path + "&X-Amz-Signature=0") == "InvalidArgument"
     assert put(path.replace("/f?", "/g?")) == put(path + "&x-amz-meta-a=b") == "SignatureDoesNotMatch"
+    assert (
+        put(path.replace("Date=2", "Date=-")) == put(path.replace("us-east-1", "US")) == "AuthorizationHeaderMalformed"
+    )
     signed = gateway.sign("PUT", f"/{bucket.name}/f")[1].headers.items()
     assert outcome(gateway.send("PUT", f"/{bucket.name}/f", [*signed, source])) == "AccessDenied"
     old = presigned(gateway, bucket, "get_object", "secret", signature="s3")
@@ -135,6 +138,9 @@ def test_a_key_has_the_rights_of_its_credential_and_its_user(cluster, gateway, b
     ]:
         with refused("AccessDenied"):
             call()
+    for name, expected in [("ro", "AccessDenied"), ("rw", b"")]:
+        cluster.pando("s3", "key", "add", "rw", "--keys=keys", f"--with={name}.pem")
+        wait_for(lambda expected=expected: gateway.call("PUT", f"/{bucket.name}/new", key=keys[1]) == expected)
     cluster.pando("s3", "key", "rm", "ro", "--keys=keys")
     cluster.pando("user", "revoke", "rw")
     codes = ["InvalidAccessKeyId", "AccessDenied"]

@@ -62,6 +62,7 @@ def test_signed_chunks_are_checked_and_limited(gateway, bucket):
     assert put([b"hello", b""], lambda _: b"5\r\nother\r\n0\r\n\r\n") == put([b"hello"]) == "IncompleteBody"
     assert (put([bytes(16 * MIB + 1), b""]), bucket.listed()) == ("EntityTooLarge", [])
     assert (put([bytes(MIB), b"hello", b""]), bucket.get("f")) == (b"", bytes(MIB) + b"hello")
+    assert list(ThreadPoolExecutor(12).map(put, [[bytes(3 * MIB), b""]] * 12)) == [b""] * 12
 
 
 def test_boto3_with_tls_and_trailers(cluster, bucket, tmp_path):
@@ -109,6 +110,51 @@ def test_a_broken_part_keeps_its_earlier_copy_and_a_completion_can_be_repeated(c
     racing = list(ThreadPoolExecutor().map(complete, [bucket, bucket.through(second.client())]))
     assert [*racing, complete(bucket)] == [f'"{md5}-2"'] * 3
     assert (bucket.get("d/f"), bucket.head_object(Key="d/f")["Metadata"]) == (bodies[2] + b"end", {"a": "b"})
-    assert os.listdir(bucket.dir) == ["d"] and str(5 * MIB) not in cluster.pando("--json", "trash", "ls", bucket.path)
+    assert os.listdir(bucket.dir) == ["d"]
+    assert [bucket.get("d/f", PartNumber=number) for number in [1, 2]] == [bodies[2], b"end"]
     with refused("NoSuchUpload"):
         complete(bucket, [first])
+    cluster.pando("trash", "restore", f"{bucket.path}/.pando-s3-0")
+    assert {part.stat().st_size for part in bucket.dir.glob(".pando-s3-0/*/*")} == {0}
+
+
+def test_no_part_goes_into_the_directory_of_another_user(bucket):
+    (bucket.dir / ".pando-s3-0").mkdir()
+    os.chown(bucket.dir / ".pando-s3-0", 7, 7)
+    with refused("AccessDenied"):
+        bucket.create_multipart_upload(Key="f")
+
+
+def test_documents_name_exactly_their_keys(gateway, bucket):
+    def delete(key, headers=()):
+        return gateway.call(
+            "POST", f"/{bucket.name}?delete", b"<Delete><Object><Key>%s</Key></Object></Delete>" % key, headers
+        )
+
+    keys = ["k", "k\r", "k ", "k&<"]
+    for key in keys:
+        bucket.put(key)
+    assert b"<Key>k&#13;</Key>" in gateway.call("GET", f"/{bucket.name}")
+    assert delete(b"k<![CDATA[&<]]>") == "MalformedXML"
+    assert delete(b"k", {"content-md5": "A" * 22 + "=="}) == delete(b"k", {CRC: "AAAAAA=="}) == "BadDigest"
+    assert delete(b"k", {"x-amz-content-sha256": sha256(b"")}) == "XAmzContentSHA256Mismatch"
+    assert gateway.call("PUT", f"/{bucket.name}/new?{CRC}=BBBBBA%3D%3D") == "BadDigest"
+    bucket.delete_objects(Delete={"Objects": [{"Key": key} for key in keys[1:]]})
+    assert bucket.listed() == ["k"]
+
+
+def test_completions_with_large_documents_do_not_wait_for_each_other(cluster, bucket):
+    tight = cluster.serve("tight", "--budget=48M")
+    begun = []
+    for key in "ab":
+        upload = bucket.create_multipart_upload(Key=key)["UploadId"]
+        etag = bucket.upload_part(Key=key, UploadId=upload, PartNumber=1, Body=bytes(MIB))["ETag"]
+        body = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part></CompleteMultipartUpload>"
+        begun.append(
+            tight.begin(
+                "POST", f"/{bucket.name}/{key}?uploadId={upload}", body.ljust(3 * MIB - 1).encode(), length=3 * MIB
+            )
+        )
+    for connection in begun:
+        connection.send(b" ")
+    assert all(b"<ETag>" in outcome(connection) for connection in begun)

@@ -42,6 +42,8 @@ struct FileState {
     /// file's size may contain bytes of a writer that died.
     granted: bool,
     closed: bool,
+    /// The file has got its digest from this handle, which may not write any more (R148).
+    is_put: bool,
 }
 
 /// Properties of a handle that the client knows before the server answers.
@@ -94,14 +96,18 @@ impl OpenFile {
         // A directory has no data, and its placement has no meaning.
         let is_file = Metadata::from_proto(opened.attr)?.is_file();
         let placement = if is_file { placement_for(request.handle, opened.placement)? } else { Placement::default() };
-        let state = FileState { attr, placement, granted: opened.granted, closed: request.handle == 0 };
+        let state = FileState { attr, placement, granted: opened.granted, is_put: false, closed: request.handle == 0 };
         let Opening { handle, writable, appends, size_hint } = *request;
         Ok(Self { client, handle, path, writable, appends, size_hint, state: Mutex::new(state), in_snapshot: None })
     }
 
+    pub fn note_put(&self) {
+        self.state.lock().is_put = true;
+    }
+
     /// Returns EBADF if the handle may only read. The server does not see a write without data, so the client checks.
     pub(super) fn check_writable(&self) -> Result<()> {
-        if self.writable { Ok(()) } else { Err(Error::posix(Errno::EBADF).at(&self.path)) }
+        if self.writable && !self.state.lock().is_put { Ok(()) } else { Err(Error::posix(Errno::EBADF).at(&self.path)) }
     }
 
     fn lock(&self) -> MutexGuard<'_, FileState> {

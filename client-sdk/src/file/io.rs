@@ -64,6 +64,10 @@ impl File {
         self.open.snapshot().0.home() == pando_proto::mds::DataHome::Objects
     }
 
+    pub(crate) fn note_put(&self) {
+        self.open.note_put();
+    }
+
     pub(crate) fn new(open: OpenFile, append: bool) -> Self {
         Self {
             open: Arc::new(open),

@@ -82,12 +82,13 @@ impl Client {
         options.open(self, dir).await
     }
 
-    /// Puts a file from [`begin_put`](Self::begin_put) whose writes have ended. Do not write to it afterwards. If `path`
+    /// Puts a file from [`begin_put`](Self::begin_put) whose writes have ended. Later ones fail with EBADF. If `path`
     /// is in another subtree, the bytes are copied.
     ///
     /// Errors: as [`put`](Self::put).
     pub async fn finish_put(&self, path: impl AsRef<Path>, file: &File, options: &PutOptions) -> Result<Metadata> {
         let path = path.as_ref();
+        file.note_put();
         let mut outcome = self.put_content(path, Content::Unnamed(file.ino()), options).await;
         for _ in 0..MAX_COPIES {
             if !outcome.as_ref().is_err_and(|error| error.errno() == Errno::EXDEV) {

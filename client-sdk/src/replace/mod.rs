@@ -201,6 +201,8 @@ impl Client {
                 return Ok((path, Some(found)));
             } else if !found.is_symlink() || !options.follows_symlink {
                 return Ok((path, None));
+            } else if !self.follows_symlinks() {
+                break;
             }
             // An absolute target replaces the whole path.
             path = directory_of(&path).join(self.read_link(&path).await?);

@@ -117,7 +117,7 @@ impl Client {
                 break;
             }
             symlinks += 1;
-            if symlinks > MAX_SYMLINKS {
+            if symlinks > MAX_SYMLINKS || !self.follows_symlinks() {
                 return Err(Error::posix(Errno::ELOOP).at(path.as_os_str().as_bytes()));
             }
             resolved.pop();

@@ -32,6 +32,11 @@ impl Space<'_> {
         // R102: a truncation may copy an object, and free nothing.
         let copies = |FollowUp::Purge(_, record): &FollowUp| record.from > 0 && vintage_of(record.generation) > 0;
         let may_copy = self.full_pgs.is_any_pool_full() && namespace.coverage().newest > 0;
+        // R148: a new file takes space, also if it is empty and replaces another.
+        let is_put = matches!(work, Work::Operation(operation) if matches!(operation.op, Some(Op::PutFile(_))));
+        if is_put && change.new_ino().is_some() && self.is_any_full(&change.writes) {
+            return Err(Error::no_space());
+        }
         if self.is_lacking_for(&change.writes) || may_copy && change.follow_up.iter().any(copies) {
             let text =
                 "the cluster is full, and snapshots or clones keep this file: remove some, as with `pando snapshot rm`";

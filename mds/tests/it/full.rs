@@ -5,7 +5,8 @@ use std::time::Duration;
 use pando_mds_core::records::Key;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::mds::{GrantSizeRequest, OpenFlag, SetAttrRequest, WriteRequest};
+use pando_proto::mds::put_file_request::Content;
+use pando_proto::mds::{GrantSizeRequest, OpenFlag, PutFileRequest, SetAttrRequest, WriteRequest};
 use pando_proto::osd::Fullness;
 use pando_proto::{Errno, Error, Reason, ShardId};
 use pando_test_support::wait::wait_until_async;
@@ -161,6 +162,8 @@ fn r7_a_pool_that_reports_to_be_full_has_to_refuse_no_batch() {
             assert_eq!(client.call(write_file("new", b"1")).await.unwrap_err().reason, Reason::NoSpace);
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+        let put = PutFileRequest { target: at("old"), content: Some(Content::Data("".into())), ..Default::default() };
+        assert_eq!(client.call(Op::PutFile(put.into())).await.unwrap_err().reason, Reason::NoSpace, "R148");
         client.call(unlink("old")).await.expect("I9: it is deleted");
         assert_eq!(world.records.refusals(), 0);
         world.records.set_fullness(Fullness::NotFull);

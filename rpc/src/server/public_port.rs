@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tonic::transport::server::Connected as _;
 
 use super::admission::{Admission, Limits};
-use crate::net::{BoxIo, Listener, Net as _, TcpNet};
+use crate::net::{BoxIo, Listener, listen};
 use crate::tls::HttpsAcceptor;
 
 /// A listener with limits for its connections, and with optional TLS.
@@ -23,13 +23,21 @@ pub struct PublicPort {
     tls: Option<Arc<HttpsAcceptor>>,
 }
 
+/// Lets a server see the progress of a slow reader. Otherwise a socket is writable only after megabytes have left it.
+fn limit_unsent(_listener: &tokio::net::TcpListener) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    socket2::SockRef::from(_listener).set_tcp_notsent_lowat(256 << 10)?;
+    Ok(())
+}
+
 impl PublicPort {
     /// Listens. One address may have half of the connections.
     ///
     /// Errors: the address is in use, or the certificate is invalid.
     pub async fn bind(address: SocketAddr, certificate: Option<&Path>, max_connections: usize) -> Result<Self, Error> {
         let tls = HttpsAcceptor::open(None, certificate)?.map(Arc::new);
-        let listener = TcpNet.bind(address).await.map_err(|error| Error::new(Reason::InUse, error.to_string()))?;
+        let listener =
+            listen(address, limit_unsent).await.map_err(|error| Error::new(Reason::InUse, error.to_string()))?;
         let possible = Limits::default();
         let total = possible.total.min(max_connections);
         let limits = Limits { total, per_address: total / 2, ..possible };

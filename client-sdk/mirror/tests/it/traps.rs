@@ -192,12 +192,51 @@ async fn r147_a_write_after_the_survey_is_not_replaced_and_enters_no_state() {
     }
 }
 
+#[tokio::test]
+async fn r147_a_write_behind_the_hash_of_a_removed_file_is_kept() {
+    let (a, b) = sites("one two=one").await;
+    b.make("one two=one").await;
+    a.mirror_with(&b, discarding()).await;
+    a.make("-one -two").await;
+    let file = OpenOptions::new().write(true).open(&b, "/d/one").await.unwrap();
+    let options = Options::default();
+    let run = async |mirror: &mut Mirror| {
+        let mut round = Box::pin(mirror.round());
+        // Each name is read in the snapshot, and then in the living tree. The call ends after the last of these reads.
+        until(&mut round, || options.counters.compared_bytes.load(Relaxed) == 4 * 3).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        file.write_at(0, "new").await.unwrap();
+        round.await
+    };
+    assert!(matches!(a.with_mirror(&b, options.clone(), run).await, Err(MirrorError::Interference(_))));
+    assert_ne!(file.metadata().await.unwrap().nlink(), 0);
+}
+
+#[tokio::test]
+async fn r147_the_digests_of_files_and_directories_arrive() {
+    let (a, b) = mirrored("old/").await;
+    for digest in [1, 2].map(|bits| pando_client::Digest::new(bits, 0)) {
+        let options = &pando_client::PutOptions::default().digest(digest);
+        a.put("/d/file", vec![digest.low as u8; 2000].into(), options).await.unwrap();
+        for dir in ["/d", "/d/old", "/d/new"] {
+            a.put_dir(dir, options).await.unwrap();
+        }
+        let counted = Options::default();
+        a.mirror_with(&b, counted.clone()).await;
+        assert_eq!(counted.counters.compared_bytes.load(Relaxed), 0);
+        for path in ["/d", "/d/old", "/d/new", "/d/file"] {
+            assert_eq!(b.metadata(path).await.unwrap().digest(), Some(digest), "{path}");
+        }
+    }
+}
+
 /// The round stops after each number of its steps. A rewrite then meets the old file or the new one.
 #[tokio::test]
+#[ignore = "slow: .ci/run runs it"]
 async fn r147_a_rewrite_at_any_moment_of_a_round_stays_and_enters_no_state() {
     let (a, b) = sites("").await;
     for case in 0.. {
-        let steps = case / 2;
+        let steps = case;
         let is_killed = case % 2 == 1;
         let size = [100, 9000][case / 2 % 2];
         // Each third file at the target has two names and no seal.
@@ -214,7 +253,8 @@ async fn r147_a_rewrite_at_any_moment_of_a_round_stays_and_enters_no_state() {
             let mut round = Box::pin(mirror.round());
             until(&mut round, || options.counters.found_files.load(Relaxed) > 0).await;
             let stop_after = |mut steps: usize| move || steps.checked_sub(1).map(|left| steps = left).is_none();
-            until(&mut round, stop_after(steps)).await;
+            let mut is_due = stop_after(steps);
+            until(&mut round, || is_due() || options.counters.sent_files.load(Relaxed) > 0).await;
             let is_last = options.counters.sent_files.load(Relaxed) > 0;
             b.rewrite("/d/file").await.unwrap();
             let outcome = until(&mut round, stop_after(if is_killed { 1 + case % 5 } else { usize::MAX })).await;
@@ -230,7 +270,7 @@ async fn r147_a_rewrite_at_any_moment_of_a_round_stays_and_enters_no_state() {
             outcome = a.round(&b, Options::default()).await;
         }
         assert!(matches!(outcome, Err(MirrorError::Refused(Refusal::Changed(_)))), "{case}: {outcome:?}");
-        if is_last && size > 100 && is_killed {
+        if is_last && size > 100 && case % 3 == 0 {
             break;
         }
     }

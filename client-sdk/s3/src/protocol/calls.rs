@@ -8,8 +8,8 @@ use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result, TrailingHeaders};
 
 use super::{Exchange, Handlers, guard, lists, multipart, objects};
-use crate::error::Result;
-use crate::headers::{Headers, USER_PREFIX};
+use crate::error::{Code, Result};
+use crate::headers::{CHECKSUM_PREFIX, Headers, USER_PREFIX};
 use crate::store::Buckets;
 
 /// A request with a valid signature.
@@ -28,15 +28,13 @@ impl Call {
         guard::text(&self.headers, name)
     }
 
-    /// Returns the headers that the request wants to store. A presigned URL can have metadata as parameters.
+    /// Returns the headers that the request wants to store.
     pub fn object_headers(&self) -> Result<Headers> {
-        let parameters = guard::parameters(&self.uri).map(|(name, value)| (name.to_ascii_lowercase(), value));
-        let parameters = Vec::from_iter(parameters.filter(|(name, _)| name.starts_with(USER_PREFIX)));
-        let headers = self
-            .headers
-            .iter()
-            .filter_map(|(name, value)| Some((name.as_str(), str::from_utf8(value.as_bytes()).ok()?)));
-        Headers::of_client(headers.chain(parameters.iter().map(|(name, value)| (&**name, &**value))))
+        Headers::of_client(
+            self.headers
+                .iter()
+                .filter_map(|(name, value)| Some((name.as_str(), str::from_utf8(value.as_bytes()).ok()?))),
+        )
     }
 
     /// Adds a header to the answer, unless it is not valid. A mount can store any text.
@@ -46,8 +44,9 @@ impl Call {
         }
     }
 
-    /// Allows the answer to begin before the call has ended.
+    /// Allows the answer to begin before the call has ended, and frees the memory of its document.
     pub fn begin_copy(&self) {
+        *self.exchange.document.lock() = <_>::default();
         self.exchange.is_copying.store(true, Relaxed);
     }
 
@@ -65,13 +64,30 @@ impl Call {
     }
 }
 
+/// Adds the metadata and checksums that a presigned URL has as parameters.
+fn add_parameters(uri: &Uri, headers: &mut HeaderMap) -> Result<()> {
+    for (name, value) in guard::parameters(uri).map(|(name, value)| (name.to_ascii_lowercase(), value)) {
+        // Some SDKs presign the CRC of an empty body, whatever is uploaded later.
+        if name.starts_with(USER_PREFIX) || name.starts_with(CHECKSUM_PREFIX) && value != "AAAAAA==" {
+            let header = name.parse::<http::HeaderName>().ok().zip(value.parse().ok());
+            let (name, value) =
+                header.ok_or_else(|| Code::InvalidArgument.because("metadata must be valid as HTTP headers"))?;
+            headers.insert(name, value);
+        }
+    }
+    Ok(())
+}
+
 impl Handlers {
     async fn begin<T>(&self, mut request: S3Request<T>) -> Result<(Call, T)> {
         let exchange = request.extensions.remove::<Arc<Exchange>>().ok_or_else(guard::unsigned)?;
         let client = exchange.user()?.session().await.map_err(|error| exchange.note(error.into()))?;
-        let S3Request { input, uri, headers, trailing_headers: trailers, .. } = request;
+        let S3Request { input, uri, mut headers, trailing_headers: trailers, .. } = request;
         let buckets = self.store.buckets_of(&client)?;
-        Ok((Call { buckets, uri, headers, trailers, answer_headers: HeaderMap::new(), exchange }, input))
+        add_parameters(&uri, &mut headers)?;
+        let call = Call { buckets, uri, headers, trailers, answer_headers: HeaderMap::new(), exchange };
+        call.exchange.document.lock().check(&call, call.exchange.operation())?;
+        Ok((call, input))
     }
 }
 

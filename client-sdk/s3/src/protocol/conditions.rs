@@ -8,7 +8,8 @@ use s3s::dto::{ETag, Timestamp, TimestampFormat};
 
 use super::calls::Call;
 use super::guard::unsupported;
-use crate::error::{Error, Result};
+use crate::error::{Code, Error, Result};
+use crate::store::{Bucket, Key};
 
 /// The tag for a text that is no ETag of the gateway. No object has it.
 const FOREIGN: Digest = Digest::new(1, u32::MAX);
@@ -40,12 +41,18 @@ pub(super) fn matching(etag: &str) -> Condition {
 }
 
 /// Returns the condition of a change, for the rank.
-pub(super) fn of_change(call: &Call) -> Result<Option<Condition>> {
+pub(super) async fn of_change(call: &Call, bucket: &Bucket, key: Key<'_>) -> Result<Option<Condition>> {
     match (call.header("if-match"), call.header("if-none-match")) {
         _ if call.header("if-unmodified-since").is_some() => Err(unsupported("If-Unmodified-Since for a change")),
         (etag, None) => Ok(etag.map(matching)),
         (None, Some("*" | "\"*\"")) => Ok(Some(Condition::ABSENT)),
-        _ => Err(unsupported("If-None-Match with an ETag for a change")),
+        // The rank knows no inequality. So it has to find the key as it is now.
+        (None, Some(etag)) => match Box::pin(bucket.find(key)).await {
+            Err(error) if error.code == Code::NoSuchKey => Ok(Some(Condition::ABSENT)),
+            Ok(found) if found.attr.tag() == parse_etag(etag) => Err(Error::failed_condition()),
+            found => Ok(Some(Condition::tagged(found?.attr.tag()))),
+        },
+        _ => Err(unsupported("If-Match together with If-None-Match")),
     }
 }
 

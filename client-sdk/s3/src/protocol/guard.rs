@@ -88,7 +88,7 @@ fn signed_names<'a>(headers: &'a HeaderMap, parameter: &dyn Fn(&str) -> Option<&
     let authorization = text(headers, "authorization");
     if parameter("Signature").is_some() || authorization.is_some_and(|it| it.starts_with("AWS ")) {
         return Err(Code::InvalidRequest
-            .because("the gateway needs signature version 4: in boto3, use Config(signature_version='s3v4')"));
+            .because("the gateway needs signature version 4: set signature_version='s3v4' in the client"));
     }
     let fields = match (parameter("X-Amz-Signature"), authorization) {
         (None, None) => return Err(unsigned()),
@@ -111,7 +111,20 @@ fn signed_names<'a>(headers: &'a HeaderMap, parameter: &dyn Fn(&str) -> Option<&
     };
     let malformed =
         || Code::InvalidRequest.because(format!("a request needs one signature of {ALGORITHM}, for the service `s3`"));
-    Ok(fields.filter(|(credential, _)| credential.ends_with("/s3/aws4_request")).ok_or_else(malformed)?.1)
+    let (credential, names) = fields.ok_or_else(malformed)?;
+    let [_key, day, region, "s3", "aws4_request"] = Vec::from_iter(credential.split('/'))[..] else {
+        return Err(malformed());
+    };
+    // The library computes with the digits of dates before it checks them.
+    let dates = [Some(day), text(headers, "x-amz-date"), parameter("X-Amz-Date")];
+    if !dates.into_iter().flatten().all(|date| date.bytes().all(|byte| byte.is_ascii_alphanumeric())) {
+        return Err(Code::AuthorizationHeaderMalformed.because("the date of a signature has the form 20270131T235959Z"));
+    }
+    if !region.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')) {
+        return Err(Code::AuthorizationHeaderMalformed
+            .because("a region has lower-case letters, digits and hyphens: use us-east-1"));
+    }
+    Ok(names)
 }
 
 fn check_headers(headers: &HeaderMap, signed: &str) -> Result<()> {

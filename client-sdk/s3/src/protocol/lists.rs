@@ -27,7 +27,7 @@ pub(super) async fn delete_bucket(call: &mut Call, input: DeleteBucketInput) -> 
 
 pub(super) async fn head_bucket(call: &mut Call, input: HeadBucketInput) -> Result<HeadBucketOutput> {
     call.buckets.get(&input.bucket)?.head().await?;
-    Ok(HeadBucketOutput { bucket_region: Some("us-east-1".to_owned()), ..Default::default() })
+    Ok(HeadBucketOutput { bucket_region: Some(super::REGION.to_owned()), ..Default::default() })
 }
 
 pub(super) async fn get_bucket_location(

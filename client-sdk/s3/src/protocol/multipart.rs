@@ -15,6 +15,8 @@ use crate::error::{Code, Result};
 use crate::headers::Headers;
 use crate::store::{Bucket, Key, MAX_PARTS, Object, Part, Upload};
 
+/// The header of an object whose parts have one size, apart from the last.
+const PART_SIZE_HEADER: &str = "part-size";
 const MIN_PART_BYTES: u64 = 5 << 20;
 
 fn part_number(given: i32) -> Result<u32> {
@@ -125,6 +127,19 @@ pub(super) async fn abort_multipart_upload(
     bucket.upload(Key::to_write(&input.key)?, &input.upload_id).await?.remove().await.map(|()| Default::default())
 }
 
+/// Returns the range of a part in a complete object, and the number of its parts. If their sizes are not known, it has one.
+pub(super) fn part_of(object: &Object, number: i32) -> Result<(Option<Range>, Option<u32>)> {
+    let size = object.headers.get(PART_SIZE_HEADER).and_then(|it| it.parse::<u64>().ok());
+    let (size, count) = size.zip(object.attr.digest.map(|it| it.parts).filter(|parts| *parts > 0)).unzip();
+    let number = part_number(number)?;
+    if number > count.unwrap_or(1) {
+        return Err(Code::InvalidPart.because("the object has fewer parts"));
+    }
+    let end_of = |number: u32| size.unwrap_or(0).saturating_mul(number.into());
+    let last = (Some(number) < count).then(|| end_of(number).saturating_sub(1));
+    Ok(((object.attr.size > 0).then_some(Range::Int { first: end_of(number - 1), last }), count))
+}
+
 /// A part as the client names it in a completion.
 struct Chosen {
     number: u32,
@@ -157,10 +172,10 @@ fn choose(listed: Vec<CompletedPart>) -> Result<(Vec<Chosen>, Digest)> {
     }
 }
 
-/// Compares the chosen parts with the stored ones, and returns the sum of their sizes.
-async fn measure(upload: &Upload<'_>, chosen: &[Chosen], composite: &mut Summer) -> Result<u64> {
+/// Compares the chosen parts with the stored ones, and returns their sizes.
+async fn measure(upload: &Upload<'_>, chosen: &[Chosen], composite: &mut Summer) -> Result<Vec<u64>> {
     let mut stored = upload.parts(0);
-    let mut size = 0;
+    let mut sizes = Vec::new();
     for (index, Chosen { number, digest, checksum }) in chosen.iter().enumerate() {
         let mut found = stored.try_next().await?;
         while found.as_ref().is_some_and(|it| it.number < *number) {
@@ -180,9 +195,9 @@ async fn measure(upload: &Upload<'_>, chosen: &[Chosen], composite: &mut Summer)
             return Err(Code::EntityTooSmall.because("each part but the last one has at least 5 MiB"));
         }
         composite.add_part(&object.headers)?;
-        size += object.attr.size;
+        sizes.push(object.attr.size);
     }
-    Ok(size)
+    Ok(sizes)
 }
 
 /// Copies the parts into the object.
@@ -193,13 +208,19 @@ async fn assemble(
     chosen: &[Chosen],
     digest: Digest,
 ) -> Result<Object> {
-    let condition = conditions::of_change(call)?;
+    let condition = conditions::of_change(call, bucket, key).await?;
     let algorithm = payload::announced_algorithm(call)?.or(algorithm_of(upload)?);
     let expected = algorithm.and_then(|it| call.header(it.header()));
     let mut headers = upload.headers.clone();
     let is_composite = headers.get(TYPE_HEADER) == Some(COMPOSITE) || expected.is_some_and(|it| it.contains('-'));
     let mut composite = Summer::new(algorithm.filter(|_| is_composite));
-    let size = measure(upload, chosen, &mut composite).await?;
+    let sizes = measure(upload, chosen, &mut composite).await?;
+    let size: u64 = sizes.iter().sum();
+    if let [earlier @ .., (1..)] = &sizes[..]
+        && earlier.iter().all(|it| *it == sizes[0])
+    {
+        headers.set(PART_SIZE_HEADER, sizes[0].to_string());
+    }
     composite.finish(expected, Some(digest.parts), &mut headers)?;
     if call.header("x-amz-mp-object-size").is_some_and(|it| it != size.to_string()) {
         return Err(Code::InvalidRequest.because(format!("the parts have {size} bytes, and not the announced size")));

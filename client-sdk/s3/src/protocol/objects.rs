@@ -1,10 +1,13 @@
 //! The calls for single objects.
 
 use std::ops;
+use std::sync::LazyLock;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
+use pando_rpc::RateLimitedLog;
+use parking_lot::Mutex;
 use s3s::Body;
 use s3s::dto::{self, *};
 
@@ -12,6 +15,7 @@ use super::calls::Call;
 use super::checksums::{self, ALGORITHM_HEADER, Algorithm, COMPOSITE, FULL_OBJECT, TYPE_HEADER, fields};
 use super::conditions::{self, etag_of, time_of};
 use super::guard::{self, unsupported};
+use super::multipart::part_of;
 use super::payload::{self, Payload};
 use crate::error::{Code, Error, Result};
 use crate::headers::{Headers, is_of_client};
@@ -24,7 +28,7 @@ const PARALLEL_DELETES: usize = 32;
 pub(super) async fn put_object(call: &mut Call, input: PutObjectInput) -> Result<PutObjectOutput> {
     let bucket = call.buckets.get(&input.bucket)?;
     let key = Key::to_write(&input.key)?;
-    let condition = conditions::of_change(call)?;
+    let condition = conditions::of_change(call, &bucket, key).await?;
     let mut headers = call.object_headers()?;
     let payload = Payload::new(call, input.body)?;
     let mut draft = bucket.draft(key, payload.length).await?;
@@ -48,8 +52,12 @@ fn describe(call: &mut Call, object: &Object, range: Option<Range>, part: Option
             .extend(etag_of(&object.attr).and_then(|it| Some((http::header::ETAG, it.to_http_header().ok()?))));
         return Err(Code::NotModified.because("Not Modified"));
     }
-    if part.is_some_and(|number| number != 1) {
-        return Err(Code::InvalidPart.because("a complete object has one part: ask for a range"));
+    let (of_part, part_count) = part.map(|number| part_of(object, number)).transpose()?.unwrap_or((range, None));
+    if of_part != range {
+        return Err(Error::changing());
+    }
+    if let Some(count) = part_count {
+        call.answer_with("x-amz-mp-parts-count", &count.to_string());
     }
     let Some(ops::Range { start, end }) = chosen(range, size) else {
         call.answer_with("content-range", &format!("bytes */{size}"));
@@ -58,7 +66,7 @@ fn describe(call: &mut Call, object: &Object, range: Option<Range>, part: Option
     call.answer_with("accept-ranges", "bytes");
     call.answer_with("content-length", &(end - start).to_string());
     call.answer_with("content-type", "application/octet-stream");
-    if range.is_some() || part.is_some() && size > 0 {
+    if range.is_some() {
         call.answer_with("content-range", &format!("bytes {start}-{}/{size}", end - 1));
     } else if call.header("x-amz-checksum-mode").is_some()
         && let Some(name) = Algorithm::stored_in(&object.headers).map(Algorithm::header)
@@ -80,7 +88,11 @@ fn describe(call: &mut Call, object: &Object, range: Option<Range>, part: Option
 
 pub(super) async fn head_object(call: &mut Call, input: HeadObjectInput) -> Result<HeadObjectOutput> {
     let object = call.buckets.get(&input.bucket)?.find(Key::to_read(&input.key)?).await?;
-    describe(call, &object, input.range, input.part_number)?;
+    let range = match input.part_number {
+        Some(number) => part_of(&object, number)?.0,
+        None => input.range,
+    };
+    describe(call, &object, range, input.part_number)?;
     Ok(HeadObjectOutput {
         e_tag: etag_of(&object.attr),
         last_modified: time_of(object.attr.mtime),
@@ -91,12 +103,15 @@ pub(super) async fn head_object(call: &mut Call, input: HeadObjectInput) -> Resu
 pub(super) async fn get_object(call: &mut Call, input: GetObjectInput) -> Result<GetObjectOutput> {
     let bucket = call.buckets.get(&input.bucket)?;
     let key = Key::to_read(&input.key)?;
-    let mut range = input.range;
+    let mut range = match input.part_number {
+        Some(number) => part_of(&Box::pin(bucket.find(key)).await?, number)?.0,
+        None => input.range,
+    };
     let (object, content) = loop {
         let found = bucket.get(key, &|size| chosen(range, size).unwrap_or_default()).await?;
         // A browser that resumes a download gets the whole object, if that is another one now.
         let is_other = call.header("if-range").is_some_and(|etag| conditions::parse_etag(etag) != found.0.attr.tag());
-        if range.take_if(|_| is_other).is_none() {
+        if range.take_if(|_| is_other && input.part_number.is_none()).is_none() {
             break found;
         }
     };
@@ -108,7 +123,7 @@ pub(super) async fn get_object(call: &mut Call, input: GetObjectInput) -> Result
             let mut pieces = open.pieces(READ_PIECE_BYTES);
             let first = pieces.try_next().await.inspect_err(|_| call.answer_headers.clear())?;
             let path = call.uri.path().to_owned();
-            let rest = pieces.inspect_err(move |error| tracing::warn!(path, "a download was broken off: {error}"));
+            let rest = pieces.inspect_err(move |error| log_broken_download(&path, error));
             Body::http_body_unsync(StreamBody::new(stream::iter(first.map(Ok)).chain(rest).map_ok(Frame::data)))
         }
     };
@@ -118,6 +133,13 @@ pub(super) async fn get_object(call: &mut Call, input: GetObjectInput) -> Result
         last_modified: time_of(object.attr.mtime),
         ..Default::default()
     })
+}
+
+fn log_broken_download(path: &str, error: &Error) {
+    static LOG: LazyLock<Mutex<RateLimitedLog>> = LazyLock::new(|| RateLimitedLog::per_minute(1).into());
+    if let Some(times) = LOG.lock().count() {
+        tracing::warn!(path, times, "a download was broken off: {error}");
+    }
 }
 
 /// Answers that an object has no tags. The AWS CLI asks before a copy in parts.
@@ -150,7 +172,7 @@ pub(super) async fn open_source(call: &Call, source: &CopySource, range: Option<
 pub(super) async fn copy_object(call: &mut Call, input: CopyObjectInput) -> Result<CopyObjectOutput> {
     let bucket = call.buckets.get(&input.bucket)?;
     let key = Key::to_write(&input.key)?;
-    let mut condition = conditions::of_change(call)?;
+    let condition = conditions::of_change(call, &bucket, key).await?;
     let (source, content) = open_source(call, &input.copy_source, None).await?;
     let is_own_source = matches!(&input.copy_source, CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
     let mut headers = match call.header("x-amz-metadata-directive") {
@@ -161,25 +183,28 @@ pub(super) async fn copy_object(call: &mut Call, input: CopyObjectInput) -> Resu
                 .because("the metadata directive is COPY or REPLACE, and a copy to itself needs REPLACE"));
         }
     };
-    if is_own_source && source.attr.nlink == 1 {
-        // New metadata must not bring old bytes back.
-        condition.get_or_insert(pando_client::Condition::tagged(source.attr.tag()));
+    if is_own_source && !key.is_directory() {
+        return bucket.replace_headers(key, source, headers, condition).await.map(copied);
     }
     let algorithm =
         call.header(ALGORITHM_HEADER).map(Algorithm::parse).transpose()?.or(Algorithm::stored_in(&source.headers));
     let mut draft = bucket.draft(key, source.attr.size).await?;
     call.begin_copy();
     let digest = payload::copy(content, &mut draft, algorithm, &mut headers).await?;
-    let made = bucket.put(key, draft, (digest, &headers), condition).await?;
+    Ok(copied(Object { attr: bucket.put(key, draft, (digest, &headers), condition).await?, headers }))
+}
+
+fn copied(Object { attr, headers }: Object) -> CopyObjectOutput {
     let mut result =
-        CopyObjectResult { e_tag: etag_of(&made), last_modified: time_of(made.mtime), ..Default::default() };
+        CopyObjectResult { e_tag: etag_of(&attr), last_modified: time_of(attr.mtime), ..Default::default() };
     checksums::fill(fields!(result), &headers);
-    Ok(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() })
+    CopyObjectOutput { copy_object_result: Some(result), ..Default::default() }
 }
 
 pub(super) async fn delete_object(call: &mut Call, input: DeleteObjectInput) -> Result<DeleteObjectOutput> {
-    let condition = conditions::of_change(call)?;
-    call.buckets.get(&input.bucket)?.delete(Key::to_write(&input.key)?, condition).await.map(|()| Default::default())
+    let bucket = call.buckets.get(&input.bucket)?;
+    let key = Key::to_write(&input.key)?;
+    bucket.delete(key, conditions::of_change(call, &bucket, key).await?).await.map(|()| Default::default())
 }
 
 async fn delete_listed(bucket: &Bucket, object: &ObjectIdentifier) -> Result<()> {

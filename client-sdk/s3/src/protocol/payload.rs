@@ -44,6 +44,10 @@ pub(super) struct Payload<'a> {
     pub algorithm: Option<Algorithm>,
 }
 
+pub(super) fn wrong_hash() -> Error {
+    Code::XAmzContentSHA256Mismatch.because("the body does not have its signed hash")
+}
+
 fn wrong_length() -> Error {
     Code::IncompleteBody.because("the body does not have its announced length")
 }
@@ -80,9 +84,7 @@ impl<'a> Payload<'a> {
                 // The library does not export the types of these errors.
                 Some(Err(error)) => {
                     return Err(match error.to_string() {
-                        text if text.contains("Sha256Mismatch") => {
-                            Code::XAmzContentSHA256Mismatch.because("the body does not have its signed hash")
-                        }
+                        text if text.contains("Sha256Mismatch") => wrong_hash(),
                         text if text.contains("SignatureMismatch") => {
                             Code::SignatureDoesNotMatch.because("a chunk has a wrong signature")
                         }
@@ -99,6 +101,8 @@ impl<'a> Payload<'a> {
     pub async fn receive(mut self, draft: &mut Draft, memory: &Memory, headers: &mut Headers) -> Result<Digest> {
         let mut md5 = Md5::new();
         let mut summer = Summer::new(self.algorithm);
+        // The memory for signed chunks comes first, so that no two requests wait for each other.
+        self.next(0).await?;
         for start in (0..self.length).step_by(WRITE_PIECE_BYTES as usize) {
             let length = WRITE_PIECE_BYTES.min(self.length - start) as usize;
             let reserved = memory.reserve(length as u64).await?;

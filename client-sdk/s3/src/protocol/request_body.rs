@@ -1,13 +1,14 @@
 //! [`RequestBody`]: a body on its way to the library, with limits for its pauses and its chunks.
 //!
 //! The library holds each chunk of `aws-chunked` in memory, whatever its size. So a signed chunk has a limit, and counts
-//! for the budget. An unsigned one is cut into the pieces in which it arrives.
+//! for a budget. An unsigned one is cut into the pieces in which it arrives.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, header};
 use http_body::{Body, Frame};
 use hyper::body::Incoming;
@@ -17,6 +18,8 @@ use super::{Exchange, Stall};
 use crate::error::{Code, Error, Result};
 use crate::memory::{Memory, Reserved};
 
+/// The memory for the signed chunks of all requests.
+pub(super) const BUDGET_BYTES: usize = 32 << 20;
 const MAX_SIGNED_CHUNK_BYTES: usize = 16 << 20;
 const MAX_LINE_BYTES: usize = 128;
 const LINE_END: &[u8] = b"\r\n";
@@ -30,8 +33,11 @@ enum Expected {
     /// A body without chunks, or the trailer. The library limits the latter.
     Rest,
     SizeLine,
-    /// So many further bytes of a chunk. One with a signature has its memory.
-    Data(usize, Option<Reserved>),
+    /// So many further bytes of a chunk.
+    Data {
+        left: usize,
+        is_signed: bool,
+    },
     /// The end of the line after the data.
     EmptyLine,
 }
@@ -41,7 +47,6 @@ struct Chunks {
     expected: Expected,
     /// The line or the signed chunk so far.
     held: BytesMut,
-    memory: Memory,
 }
 
 fn malformed() -> Error {
@@ -53,19 +58,20 @@ impl Chunks {
     fn take(&mut self, input: &mut Bytes) -> Result<Bytes> {
         match &mut self.expected {
             Expected::Rest => Ok(std::mem::take(input)),
-            Expected::Data(left, reserved) => {
+            Expected::Data { left, is_signed } => {
                 let data = input.split_to(input.len().min(*left));
                 *left -= data.len();
                 let mut output = Bytes::new();
-                if reserved.is_none() {
+                if !*is_signed {
                     output = [format!("{:x}\r\n", data.len()).as_bytes(), &data, LINE_END].concat().into();
                 } else {
+                    self.held.reserve(data.len() + *left + LINE_END.len());
                     self.held.extend_from_slice(&data);
                 }
                 if *left == 0 {
-                    if let Some(reserved) = reserved.take() {
+                    if *is_signed {
                         self.held.extend_from_slice(LINE_END);
-                        output = reserved.attach(std::mem::take(&mut self.held).freeze());
+                        output = std::mem::take(&mut self.held).freeze();
                     }
                     self.expected = Expected::EmptyLine;
                 }
@@ -97,14 +103,12 @@ impl Chunks {
         self.expected = match size {
             0 => Expected::Rest,
             _ if signature.is_empty() => {
-                self.expected = Expected::Data(size, None);
+                self.expected = Expected::Data { left: size, is_signed: false };
                 return Ok(Bytes::new());
             }
-            // The handler holds memory too, so a wait could last for ever.
-            1..=MAX_SIGNED_CHUNK_BYTES => Expected::Data(size, Some(self.memory.try_reserve(size as u64)?)),
+            1..=MAX_SIGNED_CHUNK_BYTES => Expected::Data { left: size, is_signed: true },
             _ => return Err(Code::EntityTooLarge.because("a signed chunk has up to 16 MiB: send smaller ones")),
         };
-        self.held.reserve(size + LINE_END.len());
         Ok(line)
     }
 }
@@ -116,6 +120,10 @@ pub(super) struct RequestBody {
     input: Bytes,
     chunks: Chunks,
     stall: Stall,
+    memory: Memory,
+    /// The share for the largest signed chunk so far, and the wait for a larger one.
+    reserved: Reserved,
+    reserving: Option<BoxFuture<'static, Result<Reserved>>>,
     /// The client is sending. Otherwise it waits for `100 Continue`, which the first poll sends.
     is_under_way: bool,
     exchange: Arc<Exchange>,
@@ -127,17 +135,36 @@ impl RequestBody {
         Self {
             incoming: Some(incoming),
             input: Bytes::new(),
-            chunks: Chunks { expected, held: BytesMut::new(), memory: memory.clone() },
+            chunks: Chunks { expected, held: BytesMut::new() },
+            memory: memory.clone(),
+            reserved: Reserved::default(),
+            reserving: None,
             stall: Stall::default(),
             is_under_way: !headers.contains_key(header::EXPECT),
             exchange: Arc::clone(exchange),
         }
     }
 
+    fn poll_share(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        if let Expected::Data { left, is_signed: true } = self.chunks.expected
+            && !self.reserved.covers(left)
+        {
+            self.reserved = Reserved::default();
+            let memory = self.memory.clone();
+            let reserving =
+                self.reserving.get_or_insert_with(|| Box::pin(async move { memory.reserve(left as u64).await }));
+            let outcome = ready!(reserving.as_mut().poll(cx));
+            self.reserving = None;
+            self.reserved = outcome?;
+        }
+        Poll::Ready(Ok(()))
+    }
+
     fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>>> {
         self.is_under_way = true;
         loop {
             while !self.input.is_empty() {
+                ready!(self.poll_share(cx))?;
                 let output = self.chunks.take(&mut self.input)?;
                 if !output.is_empty() {
                     return Poll::Ready(Ok(Some(output)));
@@ -148,6 +175,7 @@ impl RequestBody {
             let end = match ready!(self.stall.limit(cx, poll)) {
                 Some(Some(Ok(frame))) => {
                     self.input = frame.into_data().unwrap_or_default();
+                    self.exchange.document.lock().receive(&self.input)?;
                     continue;
                 }
                 // The library would accept a body without its last chunk.
@@ -181,7 +209,7 @@ mod tests {
     use super::*;
 
     fn pass(body: &'static str, step: usize) -> Result<String, Code> {
-        let mut chunks = Chunks { expected: Expected::SizeLine, held: BytesMut::new(), memory: Memory::new(1 << 20) };
+        let mut chunks = Chunks { expected: Expected::SizeLine, held: BytesMut::new() };
         let mut output = Vec::new();
         for mut input in body.as_bytes().chunks(step).map(Bytes::from) {
             while !input.is_empty() {
@@ -201,7 +229,6 @@ mod tests {
     #[test]
     fn no_chunk_takes_more_than_its_share() {
         assert_eq!(pass("1000001;s\r\n", 9), Err(Code::EntityTooLarge));
-        assert_eq!(pass("1000000;s\r\n", 9), Err(Code::SlowDown));
         for bad in ["1x\r\n", "1\r\nab\r\n", "\r\n", "0".repeat(200).leak()] {
             assert_eq!(pass(bad, 9), Err(Code::IncompleteBody));
         }

@@ -10,7 +10,7 @@ use pando_client::{Client, Condition, Errno, FileKind, PutOptions};
 use pando_proto::mds::Attr;
 
 use super::names::UPLOADS_PREFIX;
-use super::{Bucket, Query, Store, is_bucket_name, is_directory_object};
+use super::{BUCKET_NAME_RULE, Bucket, Query, Store, is_bucket_name, is_directory_object};
 use crate::error::{Code, Error, Result, if_present};
 
 /// The buckets as one user sees them.
@@ -27,8 +27,7 @@ impl Buckets {
 
     pub fn get(&self, name: &str) -> Result<Bucket> {
         if !is_bucket_name(name) {
-            return Err(Code::InvalidBucketName
-                .because("the name of a bucket has 3 to 63 lower-case letters, digits, dots and hyphens"));
+            return Err(Code::InvalidBucketName.because(BUCKET_NAME_RULE));
         }
         Ok(Bucket { client: self.client.clone(), dir: self.store.root.join(name), memory: self.store.memory.clone() })
     }

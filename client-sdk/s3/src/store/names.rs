@@ -5,6 +5,8 @@ use pando_proto::snapshots::DIRECTORY as SNAPSHOTS;
 
 use crate::error::{Code, Result};
 
+pub(crate) const BUCKET_NAME_RULE: &str =
+    "the name of a bucket has 3 to 63 lower-case letters, digits, dots and hyphens";
 pub(super) const MAX_KEY_BYTES: usize = 1024;
 /// The start of the name of each user's directory for uploads.
 pub(super) const UPLOADS_PREFIX: &str = ".pando-s3";

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::{Bucket, Key, is_directory_object, wrong_answer};
 use crate::error::{Code, Error, Result, if_present};
-use crate::headers::{CHECKSUM_PREFIX, Headers, XATTR};
+use crate::headers::{Headers, XATTR};
 use crate::memory::Memory;
 
 /// A longer range is read through a handle, in pieces.
@@ -29,12 +29,7 @@ pub(crate) struct Object {
 
 impl Object {
     pub(super) fn new(attr: Attr, xattr: &[u8]) -> Self {
-        let mut headers = Headers::decode(xattr);
-        // A write through a mount, `cp -a` and a mirror keep the attribute, also for other bytes.
-        if attr.digest.is_none_or(|digest| !headers.were_stored_with(digest)) {
-            headers.0.retain(|name, _| !name.starts_with(CHECKSUM_PREFIX));
-        }
-        Self { attr, headers }
+        Self { attr, headers: Headers::of_file(&attr, xattr) }
     }
 }
 

@@ -93,10 +93,23 @@ impl Bucket {
         for _ in 0..MAX_ATTEMPTS {
             match self.client.put_dir(uploads.join(&id), &options).await {
                 Err(error) if error.errno() == Errno::ENOENT => {}
-                outcome => return Ok(outcome.map(|_| id)?),
+                outcome => {
+                    // The directory has an entry now, so nobody can put another one in its place by `rmdir`.
+                    let own = self.client.caller().unwrap_or_default().uid;
+                    if self.stat(&self.own_uploads()).await?.is_some_and(|it| it.uid != own) {
+                        let _ = self.client.remove_dir(uploads.join(&id)).await;
+                        return Err(Code::AccessDenied
+                            .because(format!("{} belongs to another user: remove it", uploads.display())));
+                    }
+                    return Ok(outcome.map(|_| id)?);
+                }
             }
             match self.client.create_dir_with_mode(&uploads, 0o700).await {
                 Err(error) if error.errno() == Errno::ENOENT => _ = self.head().await?,
+                Err(error) if error.errno() == Errno::EACCES => {
+                    let cure = "parts need the right to write in the bucket itself: ask for it, or use one PUT";
+                    return Err(Code::AccessDenied.because(format!("{error}; {cure}")));
+                }
                 Err(error) if error.errno() != Errno::EEXIST => return Err(error.into()),
                 _ => {}
             }

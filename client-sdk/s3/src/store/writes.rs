@@ -1,11 +1,11 @@
 //! Puts and deletes, and the directories that come and go with them (R149).
 
-use pando_client::{Condition, Digest, Errno, Metadata, PutOptions};
+use pando_client::{Condition, Digest, Errno, Metadata, PutOptions, SetTime, XattrMode};
 use pando_proto::mds::{Attr, FileKind};
 
-use super::{Bucket, Draft, IMPLICIT, Key, MAX_ATTEMPTS, is_directory_object};
+use super::{Bucket, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, is_directory_object};
 use crate::error::{Code, Error, Result, if_present};
-use crate::headers::{Headers, XATTR};
+use crate::headers::{Headers, XATTR, is_of_client, stamp_of};
 
 /// Returns the condition that a name is still as it was found.
 fn unchanged(found: Option<&Attr>) -> Condition {
@@ -63,6 +63,29 @@ impl Bucket {
             Box::pin(self.prune_parents(key)).await;
         }
         Err(failure)
+    }
+
+    /// Gives an object other headers and a new time. Its file keeps its bytes, its owner and its mode.
+    pub async fn replace_headers(
+        &self,
+        key: Key<'_>,
+        object: Object,
+        mut headers: Headers,
+        condition: Option<Condition>,
+    ) -> Result<Object> {
+        if !holds_for(condition, &object.attr) {
+            return Err(Error::failed_condition());
+        }
+        // With the handle, a newer object of the key never gets these headers.
+        let file = if_present(self.client.open(self.path(key.0)).await)?.ok_or_else(Error::changing)?;
+        if file.last_metadata()?.tag() != object.attr.tag() {
+            return Err(Error::changing());
+        }
+        file.set_times(SetTime::Now, SetTime::Now).await?;
+        let stamp = stamp_of(&Attr { mtime: file.metadata().await?.as_proto().mtime, ..object.attr });
+        headers.0.extend(object.headers.0.into_iter().filter(|(name, _)| !is_of_client(name)));
+        file.set_xattr(XATTR, headers.to_xattr(stamp), XattrMode::Set).await?;
+        Ok(Object { attr: *file.metadata().await?.as_proto(), headers })
     }
 
     /// Tries to make a directory an object. For a client, the key is absent while the directory is only a prefix.

@@ -55,7 +55,22 @@ pub fn after_clearing(mut dir: Inode) -> Inode {
 fn with_tree(dir: Inode, top: Inode) -> Inode {
     let Inode { mode, uid, gid, nlink, entries, atime, mtime, ctime, birth_time, xattrs, origin, unfilled_ino, .. } =
         top;
-    Inode { mode, uid, gid, nlink, entries, atime, mtime, ctime, birth_time, xattrs, origin, unfilled_ino, ..dir }
+    Inode {
+        mode,
+        uid,
+        gid,
+        nlink,
+        entries,
+        atime,
+        mtime,
+        ctime,
+        birth_time,
+        xattrs,
+        origin,
+        unfilled_ino,
+        digest: top.digest,
+        ..dir
+    }
 }
 
 /// Refuses to replace a tree in which a directory has a quota, a trash, snapshots or a right, or which may be damaged.

@@ -47,7 +47,8 @@ pub(crate) fn run(view: &mut View<'_>, request: &PutFileRequest) -> OpResult<Put
         None => return Err(invalid("the request has no content")),
     };
     xattr::store_all(view, &mut inode, &request.xattrs)?;
-    inode.digest = request.digest.map(Box::new);
+    // The close of the writer raises the version (R110). The tag in the answer has to outlast that.
+    inode.digest = request.digest.or_else(|| (!is_dir(&inode)).then(|| attr(ino, &inode).tag())).map(Box::new);
     let attr = Some(attr(ino, &inode));
     if is_new_dir {
         view.put_new_dir(ino, Arc::new(inode));

@@ -507,6 +507,7 @@ fn findings_by_parts(store: &Store) -> Vec<Finding> {
 
 fn check_record(record: &InodeRecord, model: &Model, id: Id) {
     let attr = Attr {
+        digest: record.digest.as_deref().copied(),
         kind: record.kind,
         mode: record.mode,
         uid: record.uid,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
-use pando_client::{Client, Errno, ReplaceOptions};
+use pando_client::{Client, Condition, Errno, PutOptions, ReplaceOptions};
 use pando_test_support::wait::{wait_until_async, within};
 
 use crate::sdk::{end, pattern, small};
@@ -86,5 +86,36 @@ async fn an_unfinished_replacement_leaves_nothing() {
     living.commit().await.unwrap();
     assert_eq!(names(&client).await, ["f", "g", "h"]);
     assert_eq!(client.read("/f").await.unwrap(), "first");
+    end(cluster, client).await;
+}
+
+#[tokio::test]
+async fn r148_the_tag_of_a_put_holds_until_the_next_change() {
+    let (cluster, client) = small().await;
+    let mut condition = Condition::ABSENT;
+    for length in [LARGE, LARGE, 10, LARGE] {
+        let options = &PutOptions::default().condition(condition);
+        let made = client.put("/f", pattern(1, length).into(), options).await.unwrap();
+        let errno = client.put("/f", Bytes::new(), options).await.unwrap_err().errno();
+        assert_eq!(errno, if condition.exists { Errno::ECANCELED } else { Errno::EEXIST });
+        client.set_permissions("/f", 0o600).await.unwrap();
+        condition = Condition::tagged(made.tag());
+    }
+    let file = client.begin_put("/", 0).await.unwrap();
+    client.finish_put("/f", &file, &PutOptions::default()).await.unwrap();
+    assert_eq!(file.write_at(0, "late").await.unwrap_err().errno(), Errno::EBADF);
+    assert_eq!(client.remove_file_if("/f", condition).await.unwrap_err().errno(), Errno::ECANCELED);
+    end(cluster, client).await;
+}
+
+#[tokio::test]
+async fn r148_a_client_that_refuses_symlinks_replaces_nothing_behind_one() {
+    let (cluster, client) = small().await;
+    client.symlink("/f", "/link").await.unwrap();
+    for length in [10, LARGE] {
+        let refusal =
+            client.refusing_symlinks().unwrap().replace("/link", pattern(1, length).into()).await.unwrap_err();
+        assert_eq!(refusal.errno(), Errno::ELOOP);
+    }
     end(cluster, client).await;
 }

@@ -1,0 +1,97 @@
+//! The XML documents of requests and answers: their memory, and the mistakes that the library makes with them.
+
+use std::time::Duration;
+
+use base64_simd::STANDARD as BASE64;
+use bytes::Bytes;
+use http::{HeaderMap, header};
+use s3s::crypto::{Checksum as _, Md5};
+use tokio::time::Instant;
+
+use super::calls::Call;
+use super::checksums::Summer;
+use super::guard::text;
+use super::payload::{announced_algorithm, length_of};
+use super::request_body::has_chunks;
+use crate::error::{Code, Result};
+use crate::headers::Headers;
+use crate::memory::{Memory, Reserved};
+
+/// The memory for all documents. It is apart from that for bodies, because a completion needs both.
+pub(super) const BUDGET_BYTES: usize = 64 << 20;
+pub(super) const MAX_BYTES: u64 = 4 << 20;
+/// A parsed document takes up to so many times its size.
+const EXPANSION: u64 = 8;
+/// The keys of a page.
+const LISTING_BYTES: u64 = 1 << 20;
+const RECEIVE_LIMIT: Duration = Duration::from_secs(30);
+
+/// The document of one request.
+#[derive(Default)]
+pub(super) struct Document {
+    reserved: Reserved,
+    /// A copy of the body, with its deadline, until the handler begins.
+    received: Option<(Vec<u8>, Instant)>,
+}
+
+impl Document {
+    /// Waits for the memory that an operation needs for its documents.
+    pub async fn admit(operation: &str, headers: &HeaderMap, memory: &Memory) -> Result<Self> {
+        if !matches!(operation, "CreateBucket" | "DeleteObjects" | "CompleteMultipartUpload") {
+            let bytes = if operation.starts_with("List") { LISTING_BYTES } else { 0 };
+            return Ok(Self { reserved: memory.reserve(bytes).await?, received: None });
+        }
+        let length = length_of(headers).unwrap_or(0);
+        if headers.contains_key(header::TRANSFER_ENCODING) || has_chunks(headers) || length > MAX_BYTES {
+            return Err(Code::MalformedXML.because("an XML body has no chunks, and up to 4 MiB"));
+        }
+        let reserved = memory.reserve(length * EXPANSION).await?;
+        Ok(Self { reserved, received: Some((Vec::new(), Instant::now() + RECEIVE_LIMIT)) })
+    }
+
+    pub fn is_unchecked(&self) -> bool {
+        self.received.is_some()
+    }
+
+    /// Notes the next bytes of a body.
+    pub fn receive(&mut self, data: &[u8]) -> Result<()> {
+        let Some((copy, deadline)) = &mut self.received else { return Ok(()) };
+        copy.extend_from_slice(data);
+        if Instant::now() < *deadline { Ok(()) } else { Err(Code::RequestTimeout.because("an XML body has 30 s")) }
+    }
+
+    /// Checks a body that the library has parsed.
+    pub fn check(&mut self, call: &Call, operation: &str) -> Result<()> {
+        let Some((body, _)) = self.received.take() else { return Ok(()) };
+        // The library drops such a section, and would delete another key.
+        if String::from_utf8_lossy(&body).contains("<![CDATA[") {
+            return Err(Code::MalformedXML.because("the gateway reads no CDATA: escape the text"));
+        }
+        if text(&call.headers, "content-md5").is_some_and(|it| it != BASE64.encode_to_string(Md5::checksum(&body))) {
+            return Err(Code::BadDigest.because("`Content-MD5` does not fit the document"));
+        }
+        // The checksum of a completion is that of its object.
+        let algorithm = announced_algorithm(call)?.filter(|_| operation == "DeleteObjects");
+        let mut summer = Summer::new(algorithm);
+        summer.update(&body);
+        summer.finish(algorithm.and_then(|it| call.header(it.header())), None, &mut Headers::default())
+    }
+
+    /// Prepares an answer. It keeps its memory until the client has read it.
+    pub fn answer(self, mut document: Bytes, memory: &Memory) -> Result<Bytes> {
+        // A parser would turn a carriage return into a line feed.
+        if document.iter().any(|byte| *byte < b' ') {
+            let mut escaped = Vec::with_capacity(document.len());
+            for byte in document {
+                if byte < b' ' { escaped.extend(format!("&#{byte};").bytes()) } else { escaped.push(byte) }
+            }
+            document = escaped.into();
+        }
+        let reserved = if self.reserved.covers(document.len()) {
+            self.reserved
+        } else {
+            memory.try_reserve(document.len() as u64)?
+        };
+        Ok(reserved.attach(document))
+    }
+}
