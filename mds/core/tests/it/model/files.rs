@@ -29,7 +29,7 @@ impl Model {
     pub fn written(&mut self, now: i64, root: bool, id: Id) {
         let node = self.edit(id);
         (node.mtime, node.ctime) = (now, now);
-        node.digest = None;
+        node.digest.take_if(|_| node.kind != FileKind::Directory);
         if !root {
             node.mode &= !0o4000;
             if node.mode & 0o010 != 0 {
