@@ -87,6 +87,9 @@ impl Row {
 /// Returns true if the attributes are those between two of the requests that set them.
 fn is_on_the_way(base: Option<&Entry>, present: &Entry, wanted: &Entry) -> bool {
     let base = base.filter(|base| base.is_inode_of(present));
+    if base.into_iter().chain([wanted]).all(|end| present.lacks_mark_of(end)) && !present.name().is_empty() {
+        return false;
+    }
     if base.is_some_and(|base| base.has_permissions_of(wanted)) {
         return present.has_permissions_of(wanted);
     }

@@ -145,7 +145,8 @@ pub(crate) struct Service {
 
 impl Service {
     pub fn new(users: Arc<Users>, store: Store, metrics: &Metrics) -> Self {
-        let documents = Memory::new(documents::BUDGET_BYTES);
+        let half_budget = store.memory.free_bytes() / 2;
+        let documents = Memory::new(documents::BUDGET_BYTES.max(half_budget));
         let handlers = Handlers { users, store, documents: documents.clone() };
         let mut config = S3Config::default();
         config.xml_max_body_size = documents::MAX_BYTES as usize;
@@ -156,7 +157,7 @@ impl Service {
         Self {
             library: builder.build(),
             documents,
-            chunks: Memory::new(request_body::BUDGET_BYTES),
+            chunks: Memory::new(request_body::BUDGET_BYTES.max(half_budget)),
             durations: metrics.histograms("request_duration_seconds", "Time until the head of an answer.", "operation"),
             answers: metrics.counters("answers_total", "Answers by their HTTP status.", "status"),
             read_bytes: metrics.counter("read_bytes_total", "Lengths of the objects and ranges in answers."),

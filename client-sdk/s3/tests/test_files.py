@@ -131,3 +131,12 @@ def test_new_metadata_keep_a_private_file_private(bucket):
     assert (file.stat()[:7], bucket.head_object(Key="f")["Metadata"]) == (before[:7], {"mtime": "1"})
     file.write_text("SECRET")
     assert not bucket.head_object(Key="f")["Metadata"]
+
+
+def test_new_metadata_reach_no_other_hard_link(bucket):
+    etag = bucket.put("f", b"text")
+    (bucket.dir / "link").hardlink_to(bucket.dir / "f")
+    bucket.copy_object(Key="f", CopySource=f"{bucket.name}/f", MetadataDirective="REPLACE", Metadata={"a": "b"})
+    assert [bucket.head_object(Key=key)["Metadata"] for key in ["f", "link"]] == [{"a": "b"}, {}]
+    with refused("PreconditionFailed"):
+        bucket.put("f", IfNoneMatch=f"W/{etag}")

@@ -236,7 +236,7 @@ async fn r147_the_digests_of_files_and_directories_arrive() {
 async fn r147_a_rewrite_at_any_moment_of_a_round_stays_and_enters_no_state() {
     let (a, b) = sites("").await;
     for case in 0.. {
-        let steps = case;
+        let steps = case / 2;
         let is_killed = case % 2 == 1;
         let size = [100, 9000][case / 2 % 2];
         // Each third file at the target has two names and no seal.

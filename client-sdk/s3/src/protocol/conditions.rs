@@ -40,6 +40,10 @@ pub(super) fn matching(etag: &str) -> Condition {
     if etag.trim_matches('"') == "*" { Condition::PRESENT } else { Condition::tagged(parse_etag(etag)) }
 }
 
+fn is_among(attr: &Attr, etags: &str) -> bool {
+    etags.split(',').any(|it| it == "*" || parse_etag(it.trim().trim_start_matches("W/")) == attr.tag())
+}
+
 /// Returns the condition of a change, for the rank.
 pub(super) async fn of_change(call: &Call, bucket: &Bucket, key: Key<'_>) -> Result<Option<Condition>> {
     match (call.header("if-match"), call.header("if-none-match")) {
@@ -49,7 +53,7 @@ pub(super) async fn of_change(call: &Call, bucket: &Bucket, key: Key<'_>) -> Res
         // The rank knows no inequality. So it has to find the key as it is now.
         (None, Some(etag)) => match Box::pin(bucket.find(key)).await {
             Err(error) if error.code == Code::NoSuchKey => Ok(Some(Condition::ABSENT)),
-            Ok(found) if found.attr.tag() == parse_etag(etag) => Err(Error::failed_condition()),
+            Ok(found) if is_among(&found.attr, etag) => Err(Error::failed_condition()),
             found => Ok(Some(Condition::tagged(found?.attr.tag()))),
         },
         _ => Err(unsupported("If-Match together with If-None-Match")),
@@ -64,9 +68,7 @@ pub(super) fn is_modified(call: &Call, prefix: &str, attr: &Attr) -> Result<bool
             .find(|it| it.as_str().strip_prefix(prefix) == Some(name))
             .and_then(|it| call.header(it.as_str()))
     };
-    let matches = |list: &str| {
-        list.split(',').any(|it| it == "*" || parse_etag(it.trim().trim_start_matches("W/")) == attr.tag())
-    };
+    let matches = |list| is_among(attr, list);
     let is_older = |text| Some(time_of(attr.mtime)? <= Timestamp::parse(TimestampFormat::HttpDate, text).ok()?);
     // An ETag overrules a time.
     let is_known = |etag, time| header(etag).map(matches).or_else(|| header(time).and_then(is_older));

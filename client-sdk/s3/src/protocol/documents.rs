@@ -17,7 +17,7 @@ use crate::error::{Code, Result};
 use crate::headers::Headers;
 use crate::memory::{Memory, Reserved};
 
-/// The memory for all documents. It is apart from that for bodies, because a completion needs both.
+/// The least memory for all documents. It is apart from that for bodies, because a completion needs both.
 pub(super) const BUDGET_BYTES: usize = 64 << 20;
 pub(super) const MAX_BYTES: u64 = 4 << 20;
 /// A parsed document takes up to so many times its size.

@@ -52,6 +52,9 @@ fn describe(call: &mut Call, object: &Object, range: Option<Range>, part: Option
             .extend(etag_of(&object.attr).and_then(|it| Some((http::header::ETAG, it.to_http_header().ok()?))));
         return Err(Code::NotModified.because("Not Modified"));
     }
+    if part.is_some() && call.header("range").is_some() {
+        return Err(Code::InvalidRequest.because("a request has either `partNumber` or a range"));
+    }
     let (of_part, part_count) = part.map(|number| part_of(object, number)).transpose()?.unwrap_or((range, None));
     if of_part != range {
         return Err(Error::changing());
@@ -172,7 +175,7 @@ pub(super) async fn open_source(call: &Call, source: &CopySource, range: Option<
 pub(super) async fn copy_object(call: &mut Call, input: CopyObjectInput) -> Result<CopyObjectOutput> {
     let bucket = call.buckets.get(&input.bucket)?;
     let key = Key::to_write(&input.key)?;
-    let condition = conditions::of_change(call, &bucket, key).await?;
+    let mut condition = conditions::of_change(call, &bucket, key).await?;
     let (source, content) = open_source(call, &input.copy_source, None).await?;
     let is_own_source = matches!(&input.copy_source, CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
     let mut headers = match call.header("x-amz-metadata-directive") {
@@ -183,8 +186,12 @@ pub(super) async fn copy_object(call: &mut Call, input: CopyObjectInput) -> Resu
                 .because("the metadata directive is COPY or REPLACE, and a copy to itself needs REPLACE"));
         }
     };
-    if is_own_source && !key.is_directory() {
-        return bucket.replace_headers(key, source, headers, condition).await.map(copied);
+    if is_own_source && source.attr.nlink == 1 {
+        if call.header(ALGORITHM_HEADER).is_none() && bucket.may_write(key).await? {
+            return bucket.replace_headers(key, source, headers, condition).await.map(copied);
+        }
+        // New metadata must not bring old bytes back.
+        condition.get_or_insert(pando_client::Condition::tagged(source.attr.tag()));
     }
     let algorithm =
         call.header(ALGORITHM_HEADER).map(Algorithm::parse).transpose()?.or(Algorithm::stored_in(&source.headers));

@@ -18,7 +18,7 @@ use super::{Exchange, Stall};
 use crate::error::{Code, Error, Result};
 use crate::memory::{Memory, Reserved};
 
-/// The memory for the signed chunks of all requests.
+/// The least memory for the signed chunks of all requests.
 pub(super) const BUDGET_BYTES: usize = 32 << 20;
 const MAX_SIGNED_CHUNK_BYTES: usize = 16 << 20;
 const MAX_LINE_BYTES: usize = 128;
@@ -121,9 +121,10 @@ pub(super) struct RequestBody {
     chunks: Chunks,
     stall: Stall,
     memory: Memory,
-    /// The share for the largest signed chunk so far, and the wait for a larger one.
+    /// The share for the largest signed chunk so far, and the wait for that of the first.
     reserved: Reserved,
     reserving: Option<BoxFuture<'static, Result<Reserved>>>,
+    has_passed_chunk: bool,
     /// The client is sending. Otherwise it waits for `100 Continue`, which the first poll sends.
     is_under_way: bool,
     exchange: Arc<Exchange>,
@@ -139,6 +140,7 @@ impl RequestBody {
             memory: memory.clone(),
             reserved: Reserved::default(),
             reserving: None,
+            has_passed_chunk: false,
             stall: Stall::default(),
             is_under_way: !headers.contains_key(header::EXPECT),
             exchange: Arc::clone(exchange),
@@ -150,6 +152,11 @@ impl RequestBody {
             && !self.reserved.covers(left)
         {
             self.reserved = Reserved::default();
+            // The handler has memory by now, for which others may wait.
+            if self.has_passed_chunk {
+                self.reserved = self.memory.try_reserve(left as u64)?;
+                return Poll::Ready(Ok(()));
+            }
             let memory = self.memory.clone();
             let reserving =
                 self.reserving.get_or_insert_with(|| Box::pin(async move { memory.reserve(left as u64).await }));
@@ -166,6 +173,7 @@ impl RequestBody {
             while !self.input.is_empty() {
                 ready!(self.poll_share(cx))?;
                 let output = self.chunks.take(&mut self.input)?;
+                self.has_passed_chunk |= matches!(self.chunks.expected, Expected::EmptyLine);
                 if !output.is_empty() {
                     return Poll::Ready(Ok(Some(output)));
                 }

@@ -7,6 +7,9 @@ use super::{Bucket, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, is_directory_obj
 use crate::error::{Code, Error, Result, if_present};
 use crate::headers::{Headers, XATTR, is_of_client, stamp_of};
 
+/// The mask of access(2).
+const MAY_WRITE: u32 = 2;
+
 /// Returns the condition that a name is still as it was found.
 fn unchanged(found: Option<&Attr>) -> Condition {
     found.map_or(Condition::ABSENT, |attr| Condition::tagged(attr.tag()))
@@ -65,6 +68,14 @@ impl Bucket {
         Err(failure)
     }
 
+    /// Returns true if the user may change the file of a key in place.
+    pub async fn may_write(&self, key: Key<'_>) -> Result<bool> {
+        match self.client.access(self.path(key.0), MAY_WRITE).await {
+            Err(error) if error.errno() == Errno::EACCES => Ok(false),
+            outcome => Ok(if_present(outcome)?.is_some()),
+        }
+    }
+
     /// Gives an object other headers and a new time. Its file keeps its bytes, its owner and its mode.
     pub async fn replace_headers(
         &self,
@@ -82,7 +93,13 @@ impl Bucket {
             return Err(Error::changing());
         }
         file.set_times(SetTime::Now, SetTime::Now).await?;
-        let stamp = stamp_of(&Attr { mtime: file.metadata().await?.as_proto().mtime, ..object.attr });
+        let touched = *file.metadata().await?.as_proto();
+        if touched.digest != object.attr.digest
+            || touched.digest.is_none() && touched.version != object.attr.version + 1
+        {
+            return Err(Error::changing());
+        }
+        let stamp = stamp_of(&touched);
         headers.0.extend(object.headers.0.into_iter().filter(|(name, _)| !is_of_client(name)));
         file.set_xattr(XATTR, headers.to_xattr(stamp), XattrMode::Set).await?;
         Ok(Object { attr: *file.metadata().await?.as_proto(), headers })
