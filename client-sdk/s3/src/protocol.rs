@@ -210,7 +210,9 @@ impl Service {
         // The query of a presigned URL is a secret, so only the path is logged.
         let is_failure = status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED;
         let peer = peer.map(tracing::field::display);
-        let (id, code) = (status.as_u16() >= 400).then(|| label_error(&mut response)).unzip();
+        let is_error = status.as_u16() >= 400;
+        let label = if is_error { Some(label_error(&mut response)) } else { None };
+        let (id, code) = label.unzip();
         let cause = exchange.failure.get().map(|error| &error.message);
         if (is_failure || status == StatusCode::FORBIDDEN)
             && let Some(times) = self.logs[usize::from(is_failure)].lock().count()

@@ -167,7 +167,9 @@ impl Forest {
     }
 
     pub fn open_handle(&mut self, client: u64, uid: u32, request: OpenRequest) -> Result<OpenResponse, Error> {
-        let (handle, flags) = (request.handle, request.flags & !(pando_proto::mds::OpenFlag::Unnamed as u32));
+        let handle = request.handle;
+        // A reclaim does not repeat the flag that has created the file.
+        let flags = request.flags & !(pando_proto::mds::OpenFlag::Unnamed as u32);
         let reply = self.run(client, uid, Op::Open(request))?;
         let Reply::Open(reply) = reply else { panic!("{reply:?}") };
         let held = Held { subtree: self.client.last, ino: reply.attr.unwrap().ino, flags };
