@@ -150,9 +150,14 @@ test("each page has a light and a dark form", async () => {
 
 test("hostile names stay text, and each page fits a phone", async () => {
   await box.run(`pando mkdir /${HOSTILE} /${"w".repeat(255)}; mkdir ${HOSTILE}`);
-  await box.run(
-    `pando subtree split /${HOSTILE}; pando subtree split /${"w".repeat(255)}; pando subtree move /${HOSTILE} 2`,
-  );
+  await box.run(`pando subtree split /${HOSTILE}; pando subtree split /${"w".repeat(255)}`);
+  // A move names the subtree in an event, unless that is at the rank already, or the move shares its event with others.
+  await tab.go("Overview");
+  let moves = 0;
+  await eventually(async () => {
+    await box.run(`pando subtree move /${HOSTILE} ${moves++ % 3}`);
+    await eventually(async () => assert.ok((await tab.text()).includes(HOSTILE_AS_TEXT)), 5000);
+  });
   box.start("hostile-mount", `pando mount / ${HOSTILE}`);
   await tab.page.setViewportSize({ width: 360, height: 740 });
   for (const name of PAGES) {
