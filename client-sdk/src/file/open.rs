@@ -5,7 +5,7 @@ use std::path::Path;
 
 use pando_cluster_map::Feature;
 use pando_proto::mds::{OpenFlag, OpenRequest, ReclaimedHandle, operation::Op, operation_result::Result as Answer};
-use pando_proto::{Errno, SubtreeId};
+use pando_proto::{Errno, Reason, SubtreeId};
 
 use super::data::Opening;
 use super::{File, OpenFile};
@@ -15,6 +15,8 @@ use crate::{Client, Dir, Error, Result};
 
 /// Permission bits of a new file, unless the caller sets others.
 pub(crate) const FILE_MODE: u32 = 0o644;
+/// So often an open begins. Each further attempt needs another change of the owner.
+const MAX_OPENS: usize = 16;
 
 /// Options for opening a file, as in [`std::fs::OpenOptions`].
 ///
@@ -208,6 +210,17 @@ impl OpenFile {
         path: &Checked,
         options: &OpenOptions,
     ) -> Result<(Self, SubtreeId)> {
+        for _ in 0..MAX_OPENS {
+            if let Some(opened) = Self::open_once(client, path, options).await? {
+                return Ok(opened);
+            }
+        }
+        Err(lost_during_open(path))
+    }
+
+    /// Returns `None` if a new owner has deleted the inode before it knew of the handle, and the open has changed
+    /// nothing that a path shows (R19).
+    async fn open_once(client: &Client, path: &Checked, options: &OpenOptions) -> Result<Option<(Self, SubtreeId)>> {
         if options.unnamed {
             client.require(Feature::UnnamedFiles).map_err(|error| error.at(path.original()))?;
         }
@@ -231,7 +244,7 @@ impl OpenFile {
         let result = match client.run_at(Op::Open(request), path).await {
             Err(error) if error.errno() == Errno::EROFS && flags & OpenFlag::Write as u32 == 0 => {
                 let opening = Self::open_in_snapshot(client, path, options.no_follow, options.directory);
-                return Box::pin(opening).await;
+                return Box::pin(opening).await.map(Some);
             }
             result => result?,
         };
@@ -245,9 +258,22 @@ impl OpenFile {
         // A later owner needs to know what the handle may do, but must not create or truncate the file again (R19).
         let lasting = OpenFlag::Read as u32 | OpenFlag::Write as u32 | OpenFlag::Append as u32;
         let kept = ReclaimedHandle { handle, ino: opened.ino(), flags: flags & lasting };
-        session.keep_handle(kept, &result, client.deadline()).await.map_err(|error| error.at(path.original()))?;
-        Ok((opened, result.subtree))
+        let has_changed_path = !options.unnamed && (answer.created || options.truncate);
+        match session.keep_handle(kept, &result, client.deadline()).await {
+            Ok(()) => Ok(Some((opened, result.subtree))),
+            Err(error) if (error.errno(), error.reason()) != (Errno::ESTALE, Reason::Posix) => {
+                Err(error.at(path.original()))
+            }
+            // I4: a second open would make that change again.
+            Err(_) if has_changed_path => Err(lost_during_open(path)),
+            Err(_) => Ok(None),
+        }
     }
+}
+
+fn lost_during_open(path: &Checked) -> Error {
+    let text = "the file was removed during its open, while its rank changed: open it again";
+    Error::with_message(Errno::ESTALE, text).at(path.original())
 }
 
 #[cfg(test)]

@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_proto::Reason;
-use pando_proto::mds::{KeepAlive, ReclaimRequest, operation::Op, server_frame};
+use pando_proto::mds::operation_result::Result as Answer;
+use pando_proto::mds::{KeepAlive, ReclaimRequest, ReclaimResponse, operation::Op, server_frame};
+use pando_proto::{Errno, Reason};
 
 use super::fake::{self, Act, Fake, Seen};
 use super::{correct, error, op};
+use crate::OpenOptions;
 
 fn reclaim(seen: &Seen) -> Option<&ReclaimRequest> {
     match op(seen) {
@@ -36,6 +38,44 @@ async fn r19_each_reclaim_ends_with_an_empty_request() {
     let seen = fake.wait_seen(|seen| reclaims(seen).len() >= 3).await;
     assert_eq!(reclaims(&seen), [(1, 0), (2, 1), (2, 0)], "all handles, then that there are no more");
     file.close().await.unwrap();
+}
+
+/// Opens and reads a file. A new owner deletes the inode of the first open before its answer arrives.
+async fn open_across_takeover(options: &mut OpenOptions, creates: bool) -> Result<(), Errno> {
+    let mut has_reclaimed = false;
+    let fake = Fake::start(move |seen| {
+        has_reclaimed |= reclaim(seen).is_some() && seen.request.subtree_epoch == 2;
+        vec![Act::Answer(match (op(seen), correct(seen)) {
+            (Op::Open(_), _) if !has_reclaimed => error(Reason::Unavailable),
+            (_, Answer::Open(mut answer)) => {
+                answer.created = creates;
+                Answer::Open(answer)
+            }
+            (Op::Reclaim(request), _) if request.handles.iter().any(|it| it.handle == 1) => {
+                Answer::Reclaim(ReclaimResponse { lost: vec![1], ..Default::default() })
+            }
+            (_, answer) => answer,
+        })]
+    })
+    .await;
+    fake.script_last_reclaim();
+    let map_of = |epoch| pando_cluster_map::ClusterMap { feature_level: 2, ..fake.map(epoch) };
+    let (client, map) = fake::client(map_of(1));
+    let taking_over = async {
+        fake.wait_seen(|seen| seen.iter().any(|seen| matches!(op(seen), Op::Open(_)))).await;
+        map.send_replace(Arc::new(map_of(2)));
+    };
+    let (file, ()) = tokio::join!(options.read(true).write(true).open(&client, "/x"), taking_over);
+    assert_eq!(file.map_err(|error| error.errno())?.read_at(0, 4).await.unwrap(), "data");
+    Ok(())
+}
+
+#[tokio::test]
+async fn r19_an_open_that_loses_its_inode_begins_again_if_no_path_has_changed() {
+    assert_eq!(open_across_takeover(OpenOptions::new().unnamed(true), true).await, Ok(()));
+    assert_eq!(open_across_takeover(OpenOptions::new().create(true), false).await, Ok(()));
+    assert_eq!(open_across_takeover(OpenOptions::new().create(true), true).await, Err(Errno::ESTALE));
+    assert_eq!(open_across_takeover(OpenOptions::new().truncate(true), false).await, Err(Errno::ESTALE));
 }
 
 #[tokio::test]

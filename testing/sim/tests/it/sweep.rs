@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use pando_client::{Client, SubtreeId};
+use pando_client::{Client, Condition, PutOptions, SubtreeId};
 use pando_proto::Errno;
 use pando_sim::script::{ScriptHost, WriteFault, run_scripts_within, script};
 
@@ -48,6 +48,8 @@ enum Change {
     Unlink,
     /// Removal of the primary name. The inode moves to the other subtree.
     UnlinkPrimary,
+    /// A put with a condition. Its content waits in a file without a name.
+    LargePut,
 }
 
 /// Participant that fails.
@@ -78,10 +80,15 @@ fn cases() -> Vec<Case> {
     let of_two = two.into_iter().flat_map(|change| of(change, &[Who::Source, Who::Leader, Who::Primary]));
     let of_all =
         all.into_iter().flat_map(|change| of(change, &[Who::Source, Who::Destination, Who::Leader, Who::Primary]));
-    let crashes = of_all.chain(of_two).map(|(change, who)| (change, who, WriteFault::Crash));
+    let of_put = of(Change::LargePut, &[Who::Source, Who::Primary]);
+    let crashes = of_all.chain(of_two).chain(of_put).map(|(change, who)| (change, who, WriteFault::Crash));
     let frozen = [Change::Move, Change::Rename, Change::Split];
     let freezes = frozen.into_iter().flat_map(|change| of(change, &[Who::Source, Who::Leader]));
     crashes.chain(freezes.map(|(change, who)| (change, who, WriteFault::Freeze))).collect()
+}
+
+fn large_content() -> String {
+    "p".repeat(pando_proto::MAX_INLINE_BYTES as usize + 1)
 }
 
 fn name_of((change, who, harm): Case) -> String {
@@ -146,7 +153,7 @@ impl Scenery {
         let client = &self.client;
         let (s, t) = (format!("/s/{n}"), format!("/t/{n}"));
         match change {
-            Change::Move => Ok(()),
+            Change::Move | Change::LargePut => Ok(()),
             Change::Split | Change::RenameDirectory => file(client, &format!("{s}/f"), "f").await,
             Change::Merge => {
                 file(client, &format!("{s}/f"), "f").await?;
@@ -180,6 +187,10 @@ impl Scenery {
             Change::Link => client.hard_link(&s, &t).await.map_err(text),
             Change::Unlink => client.remove_file(&t).await.map_err(text),
             Change::UnlinkPrimary => client.remove_file(&s).await.map_err(text),
+            Change::LargePut => {
+                let options = PutOptions::default().condition(Condition::ABSENT);
+                client.put(&s, large_content().into(), &options).await.map(drop).map_err(text)
+            }
         }
     }
 
@@ -241,6 +252,7 @@ impl Scenery {
                 self.has_names(client, &t, 1).await?;
                 holds("R15", client, &t, "s").await
             }
+            Change::LargePut => holds("R148", client, &s, &large_content()).await,
         }
     }
 
