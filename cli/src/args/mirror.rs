@@ -16,7 +16,7 @@ pub enum MirrorCommand {
     /// Bring the present state of a directory to another cluster, once or again and again.
     ///
     /// Each round sends what has changed, and ends with a snapshot of the target. The mirror stops if somebody else has
-    /// changed the target.
+    /// changed the target. A target of release 0.4 can lose a write that comes just as the mirror removes its file.
     Run(Box<MirrorArgs>),
     /// Show the age of the last complete state. This works at the source and at the target.
     Status {

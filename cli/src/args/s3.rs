@@ -50,7 +50,7 @@ pub struct S3ServeArgs {
     /// Memory for the bodies of all requests and answers, at least 48M.
     #[arg(long, value_name = "SIZE", default_value = "128M", value_parser = size::within(1, 48 * size::MIB..=size::MIB * size::MIB))]
     pub budget: u64,
-    /// Remove an upload that has got no part for so long. A number alone counts days.
+    /// Remove an upload that has got no part for so long, and the empty directories of broken calls. A number alone counts days.
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = duration::within(DAY, SECOND..=MAX_TRASH_TIME))]
     pub upload_expiry: Duration,
 }

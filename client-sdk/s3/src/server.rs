@@ -1,5 +1,6 @@
 //! [`Gateway`]: the start, the connections, the work in the background, and the stop.
 
+mod sweeps;
 mod write_limit;
 
 use std::convert::Infallible;
@@ -21,7 +22,7 @@ use pando_proto::{Errno, Error, Reason};
 use pando_rpc::server::PublicPort;
 use pando_rpc::{BoxIo, Shutdown};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use self::write_limit::WriteLimit;
 use crate::memory::Memory;
@@ -34,7 +35,6 @@ const MAX_HEADER_BYTES: usize = 64 << 10;
 /// The time that running requests have after a stop, and then the sessions.
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 const CLOSE_LIMIT: Duration = Duration::from_secs(2);
-const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The settings of a gateway.
 pub struct Options {
@@ -159,7 +159,8 @@ impl Gateway {
         tokio::select! {
             () = accepting => {}
             () = users.watch() => {}
-            () = expire_uploads(&users, &store, upload_expiry) => {}
+            () = sweeps::expire_uploads(&users, &store, upload_expiry) => {}
+            () = sweeps::remove_leftovers(&users, &store, upload_expiry) => {}
             () = shutdown.stopped() => {}
         }
         drop(port);
@@ -187,17 +188,4 @@ async fn serve_connection(
         () = shutdown.stopped() => connection.as_mut().graceful_shutdown(),
     }
     connection.await.map_err(io::Error::other)
-}
-
-/// Removes the forgotten uploads that each key can reach, again and again.
-async fn expire_uploads(users: &Users, store: &Store, expiry: Duration) {
-    loop {
-        for user in users.all() {
-            let sweeping = async { store.buckets_of(&user.session().await?)?.expire_uploads(expiry).await };
-            if let Err(error) = sweeping.await {
-                tracing::warn!(key = user.name, "cannot look for expired uploads: {error}");
-            }
-        }
-        sleep(expiry.min(SWEEP_INTERVAL)).await;
-    }
 }

@@ -2,6 +2,7 @@
 
 mod buckets;
 mod draft;
+mod leftovers;
 mod listing;
 mod names;
 mod reads;
@@ -12,6 +13,7 @@ mod writes;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use pando_client::{Client, Digest, Dir};
 use pando_proto::mds::operation::Op;
@@ -58,6 +60,15 @@ fn is_directory_object(attr: &Attr) -> bool {
     attr.kind() == FileKind::Directory && attr.digest.is_some_and(|digest| digest != IMPLICIT)
 }
 
+fn now() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+/// Returns the time before which things have an age. All have the age 0, whatever the clocks say.
+fn moment_before(age: Duration) -> i64 {
+    if age.is_zero() { i64::MAX } else { now().saturating_sub(age).as_nanos() as i64 }
+}
+
 fn wrong_answer() -> Error {
     Code::InternalError.because("a rank has given an impossible answer: see its log")
 }
@@ -87,11 +98,16 @@ impl Bucket {
         }
     }
 
-    /// Reads a page of a directory. A missing directory is empty.
+    /// Reads a page of a directory, with attributes.
     async fn read_page(&self, dir: &str, request: ReaddirRequest) -> Result<ReaddirResponse> {
+        self.send_readdir(dir, ReaddirRequest { want_attrs: true, ..request }).await
+    }
+
+    /// Reads a page of a directory. A missing directory is empty.
+    async fn send_readdir(&self, dir: &str, request: ReaddirRequest) -> Result<ReaddirResponse> {
         let place = Dir::at(&self.client, &self.path(dir))?;
         let (caller, target) = place.caller_and_target();
-        let request = ReaddirRequest { caller, target: Some(target), want_attrs: true, ..request };
+        let request = ReaddirRequest { caller, target: Some(target), ..request };
         match if_present(place.request(Op::Readdir(request)).await)? {
             Some(Answer::Readdir(page)) if page.end || !page.entries.is_empty() => Ok(page),
             Some(_) => Err(wrong_answer()),

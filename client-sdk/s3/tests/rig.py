@@ -33,11 +33,11 @@ def run(*command, **options):
     return done.stdout
 
 
-def wait_for(condition):
+def wait_for(condition, pause=0.1):
     deadline = time.monotonic() + TIMEOUT
     while not (result := condition()):
         assert time.monotonic() < deadline
-        time.sleep(0.1)
+        time.sleep(pause)
     return result
 
 

@@ -3,6 +3,8 @@
 import http.client
 import os
 import random
+import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -28,13 +30,30 @@ def test_one_of_16_writers_wins_also_while_a_rank_dies(cluster, gateway, second,
             cluster.kill("mds.2")
             cluster.start_daemon("mds.2")
         outcomes = [outcome(writer) for writer in writers]
-        for writer, result in enumerate(outcomes):
-            # The death of the rank can cost a large upload its file without a name. Clients repeat after a 503.
-            if result == "ServiceUnavailable" and turn % 100 == 10 and writer == turn % 64:
-                outcomes[writer] = gateway.call("PUT", path, bodies[writer], headers)
         assert outcomes.count("PreconditionFailed") == 15, outcomes
         assert bucket.get(key) == bodies[outcomes.index(b"")]
         etag = bucket.etag(key)
+
+
+def test_large_puts_outlast_a_rank_that_dies_before_it_answers_their_opens(cluster, gateway, bucket):
+    cluster.pin(bucket.path, 2)
+    for _ in range(min(ROUNDS // 5, 20)):
+        body = os.urandom(300_000)
+        bucket.put("first", body)
+        osd, rank = cluster.processes["osd.1"], cluster.processes["mds.2"]
+        # The commit of the open waits in the socket of the OSD, and its answer in that of the rank.
+        osd.send_signal(signal.SIGSTOP)
+        try:
+            upload = gateway.begin("PUT", f"/{bucket.name}/f", length=len(body))
+            time.sleep(0.2)
+            rank.send_signal(signal.SIGSTOP)
+        finally:
+            osd.send_signal(signal.SIGCONT)
+        time.sleep(0.2)
+        cluster.kill("mds.2")
+        cluster.start_daemon("mds.2")
+        upload.send(body)
+        assert outcome(upload) == b"" and bucket.get("f") == body
 
 
 def test_deletes_that_empty_directories_lose_no_put(gateway, second, bucket):
@@ -96,6 +115,30 @@ def test_a_killed_gateway_leaves_nothing_after_the_expiry(cluster, bucket):
     wait_for(lambda: os.listdir(bucket.dir) == ["f"])
     cluster.kill("sweeper")
     assert bucket.get("f") == b"old"
+
+
+@pytest.mark.parametrize("verb", ["PUT", "DELETE"])
+def test_a_killed_gateway_leaves_no_empty_parents_after_the_expiry(cluster, gateway, bucket, verb):
+    def kill_between_file_and_parents():
+        doomed = cluster.serve("doomed")
+        assert gateway.call("DELETE" if verb == "PUT" else "PUT", path) == b""
+        call = doomed.begin(verb, path)
+        wait_for(lambda: top.exists() if verb == "PUT" else gateway.call("GET", path) == "NoSuchKey", pause=0)
+        cluster.kill("doomed")
+        call.close()
+        return top.exists() and gateway.call("GET", path) == "NoSuchKey"
+
+    top, path = bucket.dir / "d", f"/{bucket.name}/{'d/' * 60}f"
+    bucket.put("inbox/f")
+    os.remove(bucket.dir / "inbox/f")
+    wait_for(kill_between_file_and_parents)
+    cluster.serve("sweeper", "--upload-expiry=1s")
+    try:
+        # The last request of the dead gateway may have stored the file after all.
+        wait_for(lambda: not top.exists() or gateway.call("GET", path) == b"")
+    finally:
+        cluster.kill("sweeper")
+    assert (bucket.dir / "inbox").exists()
 
 
 def test_a_cluster_that_does_not_answer_gives_503_and_never_a_missing_key(cluster, bucket):

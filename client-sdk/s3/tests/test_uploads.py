@@ -47,8 +47,10 @@ def test_trailers_and_lengths_of_unsigned_chunks_are_checked(gateway, bucket):
 
 
 def test_signed_chunks_are_checked_and_limited(gateway, bucket):
-    def put(chunks, change=lambda body: body):
+    def put(chunks, change=lambda body: body, checksum=None):
         headers = {"x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"}
+        if checksum:
+            headers = {"x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER", "x-amz-trailer": CRC}
         headers["x-amz-decoded-content-length"] = str(sum(map(len, chunks)))
         signer, request = gateway.sign("PUT", f"/{bucket.name}/f", headers)
         start = ["AWS4-HMAC-SHA256-PAYLOAD", request.context["timestamp"], signer.credential_scope(request)]
@@ -56,11 +58,20 @@ def test_signed_chunks_are_checked_and_limited(gateway, bucket):
         for chunk in chunks:
             signature = signer.signature("\n".join([*start, signature, sha256(b""), sha256(chunk)]), request)
             body += b"%x;chunk-signature=%s\r\n%s\r\n" % (len(chunk), signature.encode(), chunk)
+        if checksum:
+            trailer = b"%s:%s" % (CRC.encode(), checksum)
+            lines = ["AWS4-HMAC-SHA256-TRAILER", *start[1:], signature, sha256(trailer + b"\n")]
+            signature = signer.signature("\n".join(lines), request)
+            body = body[:-2] + b"%s\r\nx-amz-trailer-signature:%s\r\n\r\n" % (trailer, signature.encode())
         return outcome(gateway.send("PUT", f"/{bucket.name}/f", request.headers.items(), change(body)))
 
     assert put([b"hello", b""], lambda body: body.replace(b"hello", b"other")) == "SignatureDoesNotMatch"
     assert put([b"hello", b""], lambda _: b"5\r\nother\r\n0\r\n\r\n") == put([b"hello"]) == "IncompleteBody"
+    right, wrong = crc32(b"hello"), crc32(b"other")
+    assert put([b"hello", b""], checksum=wrong) == "BadDigest"
+    assert put([b"hello", b""], lambda body: body.replace(wrong, right), wrong) == "SignatureDoesNotMatch"
     assert (put([bytes(16 * MIB + 1), b""]), bucket.listed()) == ("EntityTooLarge", [])
+    assert (put([b"hello", b""], checksum=right), bucket.get("f")) == (b"", b"hello")
     assert (put([bytes(MIB), b"hello", b""]), bucket.get("f")) == (b"", bytes(MIB) + b"hello")
     assert list(ThreadPoolExecutor(12).map(put, [[bytes(3 * MIB), b""]] * 12)) == [b""] * 12
 

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use pando_client::{Client, Digest};
+use pando_client::{Client, Condition, Digest};
 use pando_local_cluster::{LocalCluster, Options};
 use rand::prelude::*;
 
@@ -106,4 +107,47 @@ async fn r149_a_delete_that_empties_a_directory_loses_no_put() {
     };
     join_all((0..4).map(work)).await;
     assert_eq!(bucket.head().await.unwrap().entries, 0);
+}
+
+#[tokio::test]
+async fn r149_a_sweep_removes_only_the_empty_directories_of_broken_calls() {
+    let (_cluster, bucket) = start().await;
+    let client = &bucket.client;
+    for key in ["deleted/a/f", "pruned/a/f", "emptied/f", "object/", "used/f", "used/g", "used/h"] {
+        put(&bucket, key).await.unwrap();
+    }
+    client.create_dir(bucket.path("mounted")).await.unwrap();
+    client.remove_file(bucket.path("emptied/f")).await.unwrap();
+    let upload = bucket.begin_upload(Key("f"), Headers::default()).await.unwrap();
+    // These are the first steps of puts and deletes.
+    for key in ["new/a/b/f", "new/c/f", "mounted/a/f", "object/a/f", "used/z/f", "changed/f"] {
+        bucket.make_parents(Key(key)).await.unwrap();
+    }
+    for key in ["deleted/a/f", "pruned/a/f"] {
+        client.remove_file_if(bucket.path(key), Condition::PRESENT).await.unwrap();
+    }
+    assert!(bucket.prune("pruned/a").await);
+    client.set_permissions(bucket.path("changed"), 0o700).await.unwrap();
+
+    let leftovers = ["new", "deleted", "pruned", "mounted/a", "object/a", "used/z"];
+    for age in [Duration::from_secs(3600), Duration::ZERO] {
+        assert!(bucket.remove_leftovers(age).await.unwrap());
+        for dir in leftovers.into_iter().chain(["emptied", "changed", "mounted", "object", "used"]) {
+            assert_eq!(bucket.stat(dir).await.unwrap().is_none(), age.is_zero() && leftovers.contains(&dir), "{dir}");
+        }
+    }
+    assert!(bucket.upload(Key("f"), &upload).await.is_ok());
+}
+
+#[tokio::test]
+async fn r149_a_sweep_keeps_the_parent_of_a_leftover_while_a_mount_uses_it() {
+    let (_cluster, bucket) = start().await;
+    bucket.make_parents(Key("inbox/a/b/f")).await.unwrap();
+    for _ in 0..2 {
+        put(&bucket, "inbox/f").await.unwrap();
+        let used_at = bucket.stat("inbox").await.unwrap().unwrap().ctime;
+        bucket.client.remove_file(bucket.path("inbox/f")).await.unwrap();
+        bucket.remove_leftovers_before(used_at).await.unwrap();
+        assert_eq!(bucket.stat("inbox").await.unwrap().unwrap().entries, 0);
+    }
 }

@@ -1,7 +1,7 @@
 //! Uploads in parts (R150). `.pando-s3-UID/ID/` in the bucket has a file for each part.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
@@ -11,7 +11,7 @@ use pando_proto::mds::{Attr, DirEntry, FileKind, ReaddirRequest};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::names::UPLOADS_PREFIX;
-use super::{Bucket, Content, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query};
+use super::{Bucket, Content, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query, moment_before, now};
 use crate::error::{Code, Error, Result, if_present};
 use crate::headers::{Headers, XATTR};
 
@@ -43,10 +43,6 @@ fn is_id(text: &str) -> bool {
 
 fn key_in(headers: &Headers) -> Option<String> {
     Some(percent_decode_str(headers.get(KEY_HEADER)?).decode_utf8().ok()?.into_owned())
-}
-
-fn now() -> Duration {
-    UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 fn named_object(entry: DirEntry) -> Option<(String, Object)> {
@@ -168,7 +164,7 @@ impl Bucket {
         let unless_denied = |outcome: Result<()>| {
             outcome.or_else(|error| if error.code == Code::AccessDenied { Ok(()) } else { Err(error) })
         };
-        let before = if age.is_zero() { i64::MAX } else { now().saturating_sub(age).as_nanos() as i64 };
+        let before = moment_before(age);
         let sweeping = async {
             let mut entries = self.entries("", UPLOADS_PREFIX);
             while let Some((dir, _)) = entries.try_next().await?.filter(|(name, _)| name.starts_with(UPLOADS_PREFIX)) {

@@ -63,7 +63,7 @@ impl Bucket {
             }
         }
         if has_made_parents && failure.code != Code::ServiceUnavailable {
-            Box::pin(self.prune_parents(key)).await;
+            Box::pin(self.prune_each(&key.parents())).await;
         }
         Err(failure)
     }
@@ -125,7 +125,7 @@ impl Bucket {
     }
 
     /// Makes the missing parents of a key, unless a delete interferes.
-    async fn make_parents(&self, key: Key<'_>) -> Result<()> {
+    pub(super) async fn make_parents(&self, key: Key<'_>) -> Result<()> {
         let parents = key.parents();
         let mut missing = 0;
         while missing < parents.len() && !self.make_parent(parents[missing]).await? {
@@ -165,7 +165,7 @@ impl Bucket {
         if !has_existed && let error @ Error { code: Code::NoSuchBucket, .. } = self.missing(Code::NoSuchKey).await {
             return Err(error);
         }
-        self.prune_parents(key).await;
+        self.prune_each(&key.parents()).await;
         Ok(())
     }
 
@@ -201,8 +201,9 @@ impl Bucket {
         Err(Error::changing())
     }
 
-    async fn prune_parents(&self, key: Key<'_>) {
-        for parent in key.parents() {
+    /// Prunes parents from the bottom up, until one stays.
+    pub(super) async fn prune_each(&self, parents: &[&str]) {
+        for parent in parents {
             if !self.prune(parent).await {
                 break;
             }
@@ -210,7 +211,7 @@ impl Bucket {
     }
 
     /// Removes a directory that a put has made as a parent, if it is empty. Returns true if it is gone.
-    async fn prune(&self, dir: &str) -> bool {
+    pub(super) async fn prune(&self, dir: &str) -> bool {
         // Without the look, each attempt would merge the subtree of a busy directory.
         match self.stat(dir).await {
             Ok(Some(Attr { digest: Some(IMPLICIT), entries: 0, .. })) => {

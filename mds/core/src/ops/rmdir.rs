@@ -56,6 +56,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<Rmdir
     dir.entries = dir.entries.saturating_sub(1);
     dir.nlink = dir.nlink.saturating_sub(1);
     touch_content(&mut dir, view.now());
+    condition::mark_emptied(request.condition.as_deref(), &mut dir);
     view.put_inode(entry.dir, Arc::new(dir));
     Ok(RmdirResponse {})
 }

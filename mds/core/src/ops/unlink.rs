@@ -43,6 +43,8 @@ pub(crate) fn run(view: &mut View<'_>, request: &UnlinkRequest) -> OpResult<Unli
     let mut dir = (*entry.dir_inode).clone();
     dir.entries = dir.entries.saturating_sub(1);
     touch_content(&mut dir, view.now());
+    // The removal of a hard link may be a transaction, which marks nothing. The borders of subtrees must not decide.
+    condition::mark_emptied(request.condition.as_deref().filter(|_| inode.nlink == 1), &mut dir);
     view.put_inode(entry.dir, Arc::new(dir));
     Ok(UnlinkResponse {})
 }

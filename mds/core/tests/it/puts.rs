@@ -78,3 +78,20 @@ fn r148_a_caller_can_refuse_all_symlinks() {
     };
     assert_eq!(["d/f", "way/f", "d/last"].map(&mut read), [None, Some(Errno::ELOOP), Some(Errno::ELOOP)]);
 }
+
+#[test]
+fn r149_only_a_removal_with_a_condition_leaves_a_directory_with_equal_times() {
+    for condition in [None, Some(Box::new(Condition::PRESENT))] {
+        let mut rig = Rig::new(config());
+        for op in [put("a", Content::Directory(true)), put("a/b", Content::Directory(true)), write_file("a/b/f", b"")] {
+            rig.ok(op);
+        }
+        let unlink = UnlinkRequest { target: at("a/b/f"), condition: condition.clone(), ..Default::default() };
+        let rmdir = RmdirRequest { target: at("a/b"), condition: condition.clone(), ..Default::default() };
+        for (op, dir) in [(Op::Unlink(unlink), "a/b"), (Op::Rmdir(rmdir), "a")] {
+            rig.ok(op);
+            let Attr { atime, mtime, ctime, .. } = rig.stat(dir);
+            assert_eq!([atime, ctime] == [mtime; 2], condition.is_some(), "{dir}");
+        }
+    }
+}

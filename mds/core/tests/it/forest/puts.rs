@@ -73,15 +73,21 @@ impl Forest {
     }
 
     pub fn unlink_if_step(&mut self, step: Step, path: &str) {
-        let tag = digest_of(step.x);
-        let op =
-            UnlinkRequest { target: at(path), condition: Some(Condition::tagged(tag).into()), ..Default::default() };
+        if let Some((dir, _)) = path.rsplit_once('/')
+            && step.a.is_multiple_of(2)
+            && self.model.find(0, dir, false).is_ok_and(|id| self.model.node(id).kind == FileKind::Directory)
+        {
+            self.put_dir_step(step, dir);
+        }
+        let tag = step.b.is_multiple_of(2).then(|| digest_of(step.x));
+        let condition = Some(tag.map_or(Condition::PRESENT, Condition::tagged).into());
+        let op = UnlinkRequest { target: at(path), condition, ..Default::default() };
         self.check(Step { uid: 0, ..step }, Op::Unlink(op), |forest| {
             let node = forest.model.node(forest.model.find(0, path, false)?);
-            if node.kind == FileKind::File && node.digest != Some(tag) {
+            if node.kind == FileKind::File && tag.is_some() && node.digest != tag {
                 return Err(Errno::ECANCELED);
             }
-            forest.model.unlink(forest.now, 0, path)
+            forest.model.unlink_with_condition(forest.now, path)
         });
     }
 }

@@ -116,6 +116,21 @@ impl Model {
         Ok(())
     }
 
+    /// Removes a file as root, with a condition that holds (R149).
+    pub fn unlink_with_condition(&mut self, now: i64, path: &str) -> Res<()> {
+        let spot = self.walk_to_name(0, path)?;
+        let has_one_name = self.node(self.find(0, path, false)?).nlink == 1;
+        self.unlink(now, 0, path)?;
+        if let Spot::Name { dir, .. } = spot
+            && has_one_name
+            && self.node(dir).digest.is_some()
+            && self.node(dir).names.is_empty()
+        {
+            self.edit(dir).atime = now;
+        }
+        Ok(())
+    }
+
     pub fn rmdir(&mut self, now: i64, uid: u32, path: &str) -> Res<()> {
         let (dir, name, found) = match self.walk_to_name(uid, path)? {
             Spot::Node(_, errno) => return Err(errno),
