@@ -161,8 +161,8 @@ impl Transfer {
             let length = piece_bytes.min(size.saturating_sub(start));
             let _reserved = self.reserve(length).await;
             self.pace(length).await;
-            count(&self.counters.compared_bytes, length);
             let data = Box::pin(file.read_at(start, length as usize)).await?;
+            count(&self.counters.compared_bytes, length);
             for (at, block) in (start..).step_by(BLOCK_BYTES).zip(data.chunks(BLOCK_BYTES)) {
                 if *block != [0; BLOCK_BYTES][..block.len()] {
                     hash = xxh3_64_with_seed(block, hash ^ at);

@@ -204,7 +204,6 @@ async fn r147_a_write_behind_the_hash_of_a_removed_file_is_kept() {
         let mut round = Box::pin(mirror.round());
         // Each name is read in the snapshot, and then in the living tree. The call ends after the last of these reads.
         until(&mut round, || options.counters.compared_bytes.load(Relaxed) == 4 * 3).await;
-        tokio::time::sleep(Duration::from_millis(100)).await;
         file.write_at(0, "new").await.unwrap();
         round.await
     };
