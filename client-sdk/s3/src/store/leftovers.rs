@@ -79,6 +79,7 @@ impl Walk<'_> {
             self.waiting.push(Rest { dir: key.0.to_owned(), after: Bytes::new(), idle_levels });
         } else if is_idle && is_left_over(&attr) {
             bucket.client.remove_dir_if(bucket.path(key.0), Condition::tagged(IMPLICIT)).await?;
+            tracing::warn!(path = ?bucket.path(key.0), "removed an empty directory that a broken call had left");
             bucket.prune_each(&key.parents()[..idle_parents]).await;
         }
         Ok(())
