@@ -165,6 +165,7 @@ impl Mount {
             let client = setup.builder().connect().await?;
             Ok((find_root(&client, source).await?, client))
         };
+        let began = Instant::now();
         let ((root, in_snapshot), client) = repeat_while_away(options.wait, connect).await?;
         if !root.is_dir() {
             return Err(MountError::NotADirectory(source.to_owned()));
@@ -179,7 +180,8 @@ impl Mount {
         let frame = options.frame.clone();
         let top = if shows_one_snapshot { lasting_number(&root, frame.is_some()) } else { root.ino() };
         let kernel_root = if frame.is_some() { FRAME_DIR } else { top };
-        let mut mounted = setup.into_state(client, kernel_root, facts).await?;
+        let wait = options.wait.saturating_sub(began.elapsed());
+        let mut mounted = setup.into_state(client, kernel_root, facts, wait).await?;
         let config = config(&mounted.options, &mounted.source);
         mounted.facts.set(Fact::Top, top);
         mounted.facts.set(Fact::HasAcls, mounted.has_acls);
@@ -398,15 +400,15 @@ impl Setup<'_> {
         self.disk_cache.iter().fold(builder, |builder, disk| builder.content_store(Arc::clone(disk) as _))
     }
 
-    /// Starts the caches. The kernel calls the inode `root` 1.
-    async fn into_state(self, client: Client, root: u64, facts: Facts) -> Result<Mounted, Error> {
+    /// Starts the caches, and waits so long for the mons. The kernel calls the inode `root` 1.
+    async fn into_state(self, client: Client, root: u64, facts: Facts, wait: Duration) -> Result<Mounted, Error> {
         let options = &self.options;
         // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
         let cache = CacheOptions { bytes: options.cache.bytes / 8 * 5, ..options.cache };
         let names = NameTable::new((options.cache.bytes / 32 * 3) as usize, options.is_private);
         let kernel = Arc::new(KernelCache::new(root, names, &self.notes));
-        let connection =
-            ReconnectingCache::start(client, self.builder(), cache, Some(Arc::clone(&kernel) as _)).await?;
+        let start = || ReconnectingCache::start(client.clone(), self.builder(), cache, Some(Arc::clone(&kernel) as _));
+        let connection = repeat_while_away(wait, start).await?;
         let [max, default] =
             REQUEST_TIMEOUT_FILES.map(|file| request_deadline(std::fs::read_to_string(file).ok().as_deref()));
         let source = format!("{}:{}", self.mons, self.source.display());

@@ -123,7 +123,7 @@ impl Mount {
             MountOptions { no_suid: facts.holds(Fact::NoSuid), no_dev: facts.holds(Fact::NoDev), ..options.clone() };
         let setup = Setup { mons, source, place: place.to_owned(), options, notes: notes.clone(), disk_cache };
         let client = repeat_while_away(Duration::MAX, || setup.builder().connect()).await?;
-        let mut mounted = setup.into_state(client, facts.get(Fact::Top), facts).await?;
+        let mut mounted = setup.into_state(client, facts.get(Fact::Top), facts, Duration::MAX).await?;
         let doubtful_locks = mounted.inherit(accepts_loss).await;
         mounted.aftermath.fails_repeats = fails_repeats;
         let mounted = Arc::new(mounted);

@@ -77,6 +77,27 @@ fn systemd_hears_of_the_start_when_the_servers_have_come() {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_mount_also_waits_for_a_mon_that_stops_during_its_start() {
+    run_script(
+        r#"export PANDO_MONS=127.0.0.1:$port; mkdir a
+        pando daemon mon --listen $PANDO_MONS --data-dir mon --bootstrap --replicas 1 --expected-osds 1
+        pando daemon mon --listen $PANDO_MONS --data-dir mon & mon=$!
+        wait_for pando setting set lease_millis 60s
+        pando daemon osd --data-dir osd &
+        pando daemon mds & rank=$!
+        wait_for pando mkdir -p /d; kill -STOP $rank; wait_for is_paused $rank
+        # The mount has its session, and waits for its root. Its next call goes to the mon.
+        pando mount --background -o wait /d a & mount=$!
+        wait_for sh -c 'pando session ls | grep "mount of"'
+        kill -STOP $mon; wait_for is_paused $mon; kill -CONT $rank
+        # This call gives up later than one of the mount.
+        fails pando --timeout 13s ls /; kill -CONT $mon
+        wait $mount; touch a/f; pando umount a"#,
+    );
+}
+
+#[test]
 fn umount_refuses_other_file_systems_and_directories_within_a_mount() {
     run_script(
         r#"start_cluster; start_mount a; mkdir a/below other; mount -t tmpfs tmpfs other
