@@ -4,12 +4,12 @@ import http.client
 import os
 import random
 import signal
-import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
-from rig import MIB, ROUNDS, etag_of, outcome, wait_for
+from rig import MIB, ROUNDS, etag_of, outcome, run, wait_for
 
 
 @pytest.mark.parametrize("header", ["if-none-match", "if-match"])
@@ -35,6 +35,18 @@ def test_one_of_16_writers_wins_also_while_a_rank_dies(cluster, gateway, second,
         etag = bucket.etag(key)
 
 
+def stop(process):
+    process.send_signal(signal.SIGSTOP)
+    wait_for(lambda: os.waitpid(process.pid, os.WUNTRACED | os.WNOHANG)[0], pause=0.01)
+
+
+def has_unread_bytes(receiver, sender):
+    """Returns true if a socket holds more than a ping of HTTP/2, which has 39 bytes with TLS."""
+    sockets = [line.split() for line in run("ss", "-Htnp", "state", "established").splitlines()]
+    ends = {it[2] for it in sockets if f"pid={sender.pid}," in it[-1]}
+    return any(int(it[0]) > 39 and it[3] in ends and f"pid={receiver.pid}," in it[-1] for it in sockets)
+
+
 def test_large_puts_outlast_a_rank_that_dies_before_it_answers_their_opens(cluster, gateway, bucket):
     cluster.pin(bucket.path, 2)
     for _ in range(min(ROUNDS // 5, 20)):
@@ -42,16 +54,17 @@ def test_large_puts_outlast_a_rank_that_dies_before_it_answers_their_opens(clust
         bucket.put("first", body)
         osd, rank = cluster.processes["osd.1"], cluster.processes["mds.2"]
         # The commit of the open waits in the socket of the OSD, and its answer in that of the rank.
-        osd.send_signal(signal.SIGSTOP)
         try:
+            stop(osd)
             upload = gateway.begin("PUT", f"/{bucket.name}/f", length=len(body))
-            time.sleep(0.2)
-            rank.send_signal(signal.SIGSTOP)
+            wait_for(partial(has_unread_bytes, osd, rank))
+            stop(rank)
+            osd.send_signal(signal.SIGCONT)
+            wait_for(partial(has_unread_bytes, rank, osd))
         finally:
             osd.send_signal(signal.SIGCONT)
-        time.sleep(0.2)
-        cluster.kill("mds.2")
-        cluster.start_daemon("mds.2")
+            cluster.kill("mds.2")
+            cluster.start_daemon("mds.2")
         upload.send(body)
         assert outcome(upload) == b"" and bucket.get("f") == body
 
