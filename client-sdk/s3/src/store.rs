@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+use bytes::Bytes;
 use pando_client::{Client, Digest, Dir};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
@@ -58,6 +59,11 @@ pub(crate) struct Bucket {
 /// Returns true for a directory that a client has put as the key `name/`.
 fn is_directory_object(attr: &Attr) -> bool {
     attr.kind() == FileKind::Directory && attr.digest.is_some_and(|digest| digest != IMPLICIT)
+}
+
+/// Returns the name after which the next page begins, unless this page is the last.
+fn next_after(page: &ReaddirResponse) -> Option<Bytes> {
+    page.entries.last().filter(|_| !page.end).map(|last| last.name.clone())
 }
 
 fn now() -> Duration {

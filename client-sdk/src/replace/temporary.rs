@@ -105,6 +105,16 @@ impl Client {
         if !self.session().temporaries.begin_sweep(dir) {
             return Ok(());
         }
+        for name in self.abandoned_temporaries(dir).await? {
+            let _ = self.remove_file(dir.join(name)).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the names of the temporary files in a directory whose sessions have ended.
+    #[doc(hidden)]
+    pub async fn abandoned_temporaries(&self, dir: &Path) -> Result<Vec<String>> {
+        let mut names = Vec::new();
         let options = ReadDirOptions { page: PAGE_ENTRIES, ..ReadDirOptions::default() };
         let mut listing = self.read_dir_after(dir, PREFIX, options).await?;
         let mut has_ended = BTreeMap::from([(self.id(), false)]);
@@ -117,10 +127,10 @@ impl Client {
                 unknown.insert(self.session_has_ended(session).await?);
             }
             if has_ended[&session] {
-                let _ = self.remove_file(dir.join(entry.file_name())).await;
+                names.push(String::from_utf8_lossy(entry.name()).into_owned());
             }
         }
-        Ok(())
+        Ok(names)
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) async fn expire_uploads(users: &Users, store: &Store, expiry: Duratio
     }
 }
 
-/// Removes the empty directories of broken calls. That needs a walk, so each bucket gets one in each half of the expiry.
+/// Removes what broken calls have left. That needs a walk, so each bucket gets one in each half of the expiry.
 pub(super) async fn remove_leftovers(users: &Users, store: &Store, expiry: Duration) {
     let period = expiry / 2;
     let mut walks = Walks::new();
@@ -35,7 +35,7 @@ pub(super) async fn remove_leftovers(users: &Users, store: &Store, expiry: Durat
         walks.retain(|_, began| began.elapsed() < period);
         for user in users.all() {
             if let Err(error) = walk_due_buckets(&user, store, period, &mut walks).await {
-                tracing::warn!(key = user.name, "cannot look for left-over directories: {error}");
+                tracing::warn!(key = user.name, "cannot look for the leftovers of broken calls: {error}");
             }
         }
         sleep(period.min(INTERVAL)).await;

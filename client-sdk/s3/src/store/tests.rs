@@ -5,10 +5,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pando_client::{Client, Condition, Digest};
+use pando_client::{Client, Condition, Digest, ReplaceOptions};
 use pando_local_cluster::{LocalCluster, Options};
 use rand::prelude::*;
 
+use super::leftovers::Walk;
 use super::{Bucket, Draft, Key, Query, Store};
 use crate::error::{Code, Result};
 use crate::headers::Headers;
@@ -26,6 +27,10 @@ async fn start() -> (LocalCluster, Bucket) {
 
 async fn put(bucket: &Bucket, key: &str) -> Result<()> {
     bucket.put(Key::to_write(key)?, Draft::default(), (Digest::new(1, 0), &Headers::default()), None).await.map(drop)
+}
+
+async fn finish(mut walk: Walk<'_>) {
+    while walk.advance().await.unwrap() {}
 }
 
 fn text(dice: &mut StdRng, most: usize) -> String {
@@ -147,7 +152,51 @@ async fn r149_a_sweep_keeps_the_parent_of_a_leftover_while_a_mount_uses_it() {
         put(&bucket, "inbox/f").await.unwrap();
         let used_at = bucket.stat("inbox").await.unwrap().unwrap().ctime;
         bucket.client.remove_file(bucket.path("inbox/f")).await.unwrap();
-        bucket.remove_leftovers_before(used_at).await.unwrap();
+        finish(Walk::begin(&bucket, used_at).await.unwrap()).await;
         assert_eq!(bucket.stat("inbox").await.unwrap().unwrap().entries, 0);
     }
+}
+
+#[tokio::test]
+async fn r149_a_sweep_tells_its_own_changes_from_those_of_a_mount_meanwhile() {
+    let (_cluster, bucket) = start().await;
+    for used_after in 0.. {
+        for key in ["inbox/a/b/f", "inbox/c/f", "inbox/d/e/f"] {
+            bucket.make_parents(Key(key)).await.unwrap();
+        }
+        let before = bucket.stat("inbox/d/e").await.unwrap().unwrap().ctime + 1;
+        let mut walk = Walk::begin(&bucket, before).await.unwrap();
+        for _ in 0..used_after {
+            assert!(walk.advance().await.unwrap(), "the idle parent has stayed");
+        }
+        if bucket.stat("inbox").await.unwrap().is_none() {
+            assert!(used_after > 3);
+            break;
+        }
+        bucket.client.write(bucket.path("inbox/f"), "").await.unwrap();
+        bucket.client.remove_file(bucket.path("inbox/f")).await.unwrap();
+        finish(walk).await;
+        assert_eq!(bucket.stat("inbox").await.unwrap().map(|it| it.entries), Some(0), "{used_after}");
+    }
+}
+
+#[tokio::test]
+async fn r149_a_sweep_removes_the_temporary_files_of_ended_sessions() {
+    let (cluster, bucket) = start().await;
+    let writer = Client::connect(&cluster.mon_addresses()).await.unwrap();
+    bucket.client.write(bucket.path(".pando-put-1"), "of a user").await.unwrap();
+    for key in ["f", "a/f", "a/b/f"] {
+        bucket.make_parents(Key(key)).await.unwrap();
+        std::mem::forget(writer.begin_replacement(bucket.path(key), ReplaceOptions::default()).await.unwrap());
+    }
+    let entries_after_a_sweep = async || {
+        bucket.remove_leftovers(Duration::ZERO).await.unwrap();
+        join_all(["", "a", "a/b"].map(async |dir| bucket.stat(dir).await.unwrap().unwrap().entries)).await
+    };
+    assert_eq!(entries_after_a_sweep().await, [3, 2, 1]);
+    writer.close().await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(entries_after_a_sweep().await, [2, 1, 0]);
+    }
+    assert!(bucket.stat(".pando-put-1").await.unwrap().is_some());
 }

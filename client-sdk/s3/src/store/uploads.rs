@@ -11,7 +11,7 @@ use pando_proto::mds::{Attr, DirEntry, FileKind, ReaddirRequest};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::names::UPLOADS_PREFIX;
-use super::{Bucket, Content, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query, moment_before, now};
+use super::{Bucket, Content, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query, moment_before, next_after, now};
 use crate::error::{Code, Error, Result, if_present};
 use crate::headers::{Headers, XATTR};
 
@@ -64,7 +64,7 @@ impl Bucket {
             let page = self
                 .read_page(dir, ReaddirRequest { after, limit: 128, want_details: true, ..Default::default() })
                 .await?;
-            let next = page.entries.last().filter(|_| !page.end).map(|last| last.name.clone());
+            let next = next_after(&page);
             Ok(Some((stream::iter(page.entries.into_iter().filter_map(named_object).map(Ok)), next)))
         });
         // R15: the root of a subtree is listed without its attributes.

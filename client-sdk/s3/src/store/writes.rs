@@ -202,7 +202,7 @@ impl Bucket {
     }
 
     /// Prunes parents from the bottom up, until one stays.
-    pub(super) async fn prune_each(&self, parents: &[&str]) {
+    async fn prune_each(&self, parents: &[&str]) {
         for parent in parents {
             if !self.prune(parent).await {
                 break;
