@@ -100,6 +100,16 @@ class Cluster:
     def pin(self, path, rank):
         self.pando("subtree", "split", path)
         self.pando("subtree", "pin", path, str(rank))
+        self.await_owner(path, rank)
+
+    def await_owner(self, path, rank):
+        """Waits for the balancer, which moves a subtree some time after its pin, or after the return of its rank."""
+
+        def has_arrived():
+            subtrees = map(json.loads, self.pando("--json", "subtree", "ls").splitlines())
+            return any((it["path"], it["owner"], it["moving_to"]) == (path, rank, None) for it in subtrees)
+
+        wait_for(has_arrived)
 
     def serve(self, name, *flags, **options):
         flags += ("--keys=keys", "--listen=127.0.0.1:0", "--http=127.0.0.1:0")

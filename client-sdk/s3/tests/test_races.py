@@ -4,8 +4,8 @@ import http.client
 import os
 import random
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 
 import pytest
 
@@ -20,13 +20,16 @@ def test_one_of_16_writers_wins_also_while_a_rank_dies(cluster, gateway, second,
         key, wanted = ("key", etag) if header == "if-match" else (f"{turn}/key", "*")
         bodies = [b"%d %d." % (turn, writer) * (70_000 if writer == turn % 64 else 1) for writer in range(16)]
         path, headers = f"/{bucket.name}/{key}", {header: wanted}
+        is_rank_killed = turn % 100 == 10
+        if is_rank_killed:
+            cluster.await_owner(bucket.path, 2)
         # All heads have arrived before any body is complete.
         writers = [
             it.begin("PUT", path, body[:-1], headers, len(body)) for it, body in zip([gateway, second] * 8, bodies)
         ]
         for writer in writers:
             writer.send(b".")
-        if turn % 100 == 10:
+        if is_rank_killed:
             cluster.kill("mds.2")
             cluster.start_daemon("mds.2")
         outcomes = [outcome(writer) for writer in writers]
@@ -40,33 +43,45 @@ def stop(process):
     wait_for(lambda: os.waitpid(process.pid, os.WUNTRACED | os.WNOHANG)[0], pause=0.01)
 
 
-def has_unread_bytes(receiver, sender):
-    """Returns true if a socket holds more than a ping of HTTP/2, which has 39 bytes with TLS."""
-    sockets = [line.split() for line in run("ss", "-Htnp", "state", "established").splitlines()]
-    ends = {it[2] for it in sockets if f"pid={sender.pid}," in it[-1]}
-    return any(int(it[0]) > 39 and it[3] in ends and f"pid={receiver.pid}," in it[-1] for it in sockets)
+def gets_bytes_soon(receiver, sender):
+    """Returns true if a stopped process gets more than a ping of HTTP/2, which has 39 bytes with TLS."""
+    for _ in range(20):
+        sockets = [line.split() for line in run("ss", "-Htnp", "state", "established").splitlines()]
+        ends = {it[2] for it in sockets if f"pid={sender.pid}," in it[-1]}
+        if any(int(it[0]) > 39 and it[3] in ends and f"pid={receiver.pid}," in it[-1] for it in sockets):
+            return True
+        time.sleep(0.05)
+    return False
 
 
 def test_large_puts_outlast_a_rank_that_dies_before_it_answers_their_opens(cluster, gateway, bucket):
-    cluster.pin(bucket.path, 2)
-    for _ in range(min(ROUNDS // 5, 20)):
+    def attempt():
+        """Returns false if the kill has missed its moment, as when the open waits behind another commit."""
         body = os.urandom(300_000)
+        cluster.await_owner(bucket.path, 2)
         bucket.put("first", body)
+        # This put waits for the commit that closes the first file.
+        bucket.put("second")
         osd, rank = cluster.processes["osd.1"], cluster.processes["mds.2"]
         # The commit of the open waits in the socket of the OSD, and its answer in that of the rank.
         try:
             stop(osd)
             upload = gateway.begin("PUT", f"/{bucket.name}/f", length=len(body))
-            wait_for(partial(has_unread_bytes, osd, rank))
+            is_sent = gets_bytes_soon(osd, rank)
             stop(rank)
             osd.send_signal(signal.SIGCONT)
-            wait_for(partial(has_unread_bytes, rank, osd))
+            is_answered = is_sent and gets_bytes_soon(rank, osd)
         finally:
             osd.send_signal(signal.SIGCONT)
             cluster.kill("mds.2")
             cluster.start_daemon("mds.2")
         upload.send(body)
         assert outcome(upload) == b"" and bucket.get("f") == body
+        return is_answered
+
+    cluster.pin(bucket.path, 2)
+    for _ in range(min(ROUNDS // 5, 20)):
+        wait_for(attempt)
 
 
 def test_deletes_that_empty_directories_lose_no_put(gateway, second, bucket):
