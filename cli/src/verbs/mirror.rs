@@ -40,7 +40,7 @@ async fn status(session: &Session, client: &Client, dir: Option<PathBuf>) -> Res
     };
     let mut mirrors = Vec::new();
     for list in &lists {
-        mirrors.extend(ends::mirrors_in(client, list).await?.into_iter().map(|status| (&list.path, status)));
+        mirrors.extend(pando_mirror::mirrors_in(client, list).await?.into_iter().map(|status| (&list.path, status)));
     }
     if let Some(dir) = &dir
         && mirrors.is_empty()

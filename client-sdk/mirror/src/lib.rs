@@ -6,6 +6,7 @@
 //! | `mirror`, `promote` | the steps of a round, and of a promotion |
 //! | `plan`, `retention` | their decisions about snapshots, without I/O |
 //! | `end`, `lock` | the snapshots of one directory, and the one that keeps a second mirror away |
+//! | `status` | the part that a directory has in mirrors, for other programs |
 //! | `entry`, `listing` | an inode in a snapshot, and the reads of directories |
 //! | `history`, `comparison` | the way through four trees: the base and the present state of both ends |
 //! | `row` | the decisions about one name in these trees, without I/O |
@@ -36,6 +37,7 @@ mod promote;
 mod request;
 mod retention;
 mod row;
+mod status;
 mod survey;
 mod transfer;
 mod update;
@@ -45,4 +47,5 @@ pub use error::{ChangedPaths, MirrorError, Refusal};
 pub use mirror::{Mirror, Options, Round};
 pub use plan::Discard;
 pub use promote::{Promotion, promote};
+pub use status::{is_target, mirrors_in};
 pub use transfer::Counters;

@@ -2,8 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use pando_client::{Client, Errno, Ino, SnapshotList};
-use pando_cluster_map::mirrors::{Mark, MirrorStatus, Role};
+use pando_client::{Client, Errno};
 use pando_mirror::End;
 
 use crate::args::MirrorArgs;
@@ -32,8 +31,7 @@ async fn resolved(client: &Client, path: &Path) -> Result<PathBuf, Failure> {
 /// Refuses a directory below the target of another mirror, as far as the credential may look there.
 async fn check_outside_of_targets(client: &Client, cluster: &str, dir: &Path) -> Result<(), Failure> {
     for above in dir.ancestors().skip(1) {
-        let Ok(list) = client.snapshots(above).await else { continue };
-        if mirrors_in(client, &list).await?.iter().any(|status| matches!(status.role, Role::Target | Role::Promoting)) {
+        if pando_mirror::is_target(client, above).await? {
             let [dir, above] = [dir, above].map(text_of);
             return Err(Failure::Usage(format!(
                 "{cluster}{dir} lies in {above}, the target of another mirror: name a directory outside"
@@ -41,15 +39,6 @@ async fn check_outside_of_targets(client: &Client, cluster: &str, dir: &Path) ->
         }
     }
     Ok(())
-}
-
-/// Returns the mirrors of a directory that has these snapshots.
-pub async fn mirrors_in(client: &Client, list: &SnapshotList) -> Result<Vec<MirrorStatus>, Failure> {
-    if list.snapshots.iter().all(|snapshot| Mark::parse(&snapshot.name).is_none()) {
-        return Ok(Vec::new());
-    }
-    let own = client.map().end_id(Ino(client.metadata(&list.path).await?.ino()));
-    Ok(MirrorStatus::all(own, list.snapshots.iter().map(|it| (it.name.as_str(), it.is_locked))))
 }
 
 /// Finds both ends. Creates the target if only its last name is missing.

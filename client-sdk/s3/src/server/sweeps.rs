@@ -45,7 +45,7 @@ pub(super) async fn remove_leftovers(users: &Users, store: &Store, expiry: Durat
 async fn walk_due_buckets(user: &User, store: &Store, age: Duration, walks: &mut Walks) -> Result<()> {
     let buckets = store.buckets_of(&user.session().await?)?;
     let mut outcome = Ok(());
-    for (name, _) in buckets.list().await? {
+    for name in buckets.to_sweep().await? {
         let [for_all, for_user] = [None, Some(user.name.clone())].map(|key| (name.clone(), key));
         if walks.contains_key(&for_all) || walks.contains_key(&for_user) {
             continue;

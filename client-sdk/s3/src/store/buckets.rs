@@ -63,10 +63,27 @@ impl Buckets {
         Ok(names)
     }
 
+    /// Returns the names of the buckets that a gateway may clean up by itself. A change in the target of a mirror would
+    /// stop that mirror (R147).
+    pub async fn to_sweep(&self) -> Result<Vec<String>> {
+        for dir in self.store.root.ancestors() {
+            if pando_mirror::is_target(&self.client, dir).await? {
+                return Ok(Vec::new());
+            }
+        }
+        let mut names = Vec::new();
+        for (name, _) in self.list().await? {
+            if !pando_mirror::is_target(&self.client, &self.store.root.join(&name)).await? {
+                names.push(name);
+            }
+        }
+        Ok(names)
+    }
+
     /// Removes the uploads that have got no part for some time, as far as the user may.
     pub async fn expire_uploads(&self, age: Duration) -> Result<()> {
         let mut outcome = Ok(());
-        for (name, _) in self.list().await? {
+        for name in self.to_sweep().await? {
             outcome = outcome.and(self.get(&name)?.expire_uploads(age).await);
         }
         outcome

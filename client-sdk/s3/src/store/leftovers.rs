@@ -97,7 +97,11 @@ impl<'a> Walk<'a> {
 
     /// Removes a directory that is left over. Others wait for their turn.
     async fn visit(&mut self, key: Key<'_>, mut attr: Option<Attr>) -> Result<()> {
-        // The root of a subtree is listed without its attributes (R15). Those of a page are too old for a removal.
+        // The root of a subtree is listed without its attributes (R15). Only such a directory can be the target of a mirror.
+        if attr.is_none() && pando_mirror::is_target(&self.bucket.client, &self.bucket.path(key.0)).await? {
+            return Ok(());
+        }
+        // The attributes in a page are too old for a removal.
         if attr.as_ref().is_none_or(is_left_over) {
             attr = self.bucket.stat(key.0).await?;
         }

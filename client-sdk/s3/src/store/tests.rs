@@ -5,7 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pando_client::{Client, Condition, Digest, ReplaceOptions};
+use pando_client::{Client, Condition, Digest, Ino, ReplaceOptions};
+use pando_cluster_map::mirrors::{EndId, Mark, MarkKind, MirrorId};
 use pando_local_cluster::{LocalCluster, Options};
 use rand::prelude::*;
 
@@ -199,4 +200,34 @@ async fn r149_a_sweep_removes_the_temporary_files_of_ended_sessions() {
         assert_eq!(entries_after_a_sweep().await, [2, 1, 0]);
     }
     assert!(bucket.stat(".pando-put-1").await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn r149_no_sweep_changes_the_target_of_a_mirror_before_its_promotion() {
+    let (_cluster, first) = start().await;
+    let client = &first.client;
+    // The target lies above the buckets, is their root, is a bucket, or lies in one.
+    for (top, below) in [("/0", ""), ("/1", "/root"), ("/2", "/root/bucket"), ("/3", "/root/bucket/d")] {
+        let root = Path::new(top).join("root");
+        client.create_dir_all(root.join("bucket/d")).await.unwrap();
+        let buckets = Store { root: root.into(), memory: first.memory.clone() }.buckets_of(client).unwrap();
+        let bucket = buckets.get("bucket").unwrap();
+        bucket.make_parents(Key("d/left/f")).await.unwrap();
+        let upload = bucket.begin_upload(Key("f"), Headers::default()).await.unwrap();
+        let target = format!("{top}{below}");
+        let own = client.map().end_id(Ino(client.metadata(&target).await.unwrap().ino()));
+        let id = MirrorId { source: EndId(!own.0), target: own };
+
+        for kind in [MarkKind::State, MarkKind::Promoting, MarkKind::Promoted] {
+            client.create_snapshot(&target, &Mark { kind, id, millis: 1, losses: [0, 0] }.to_string()).await.unwrap();
+            buckets.expire_uploads(Duration::ZERO).await.unwrap();
+            for name in buckets.to_sweep().await.unwrap() {
+                buckets.get(&name).unwrap().remove_leftovers(Duration::ZERO).await.unwrap();
+            }
+            let is_target = kind != MarkKind::Promoted;
+            assert_eq!(bucket.stat("d/left").await.unwrap().is_some(), is_target, "{target} {kind:?}");
+            let has_upload = bucket.upload(Key("f"), &upload).await.is_ok();
+            assert_eq!(has_upload, is_target && bucket.dir.starts_with(&target), "{target} {kind:?}");
+        }
+    }
 }
