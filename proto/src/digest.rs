@@ -5,6 +5,9 @@ use crate::mds::{Attr, Condition, Digest, PutFileRequest};
 use crate::random::mix;
 
 impl Digest {
+    /// The mark of a directory that exists only for the S3 keys below it (R149).
+    pub const IMPLICIT: Self = Self::new(0, u32::MAX);
+
     /// Returns the digest with these bits.
     pub const fn new(bits: u128, parts: u32) -> Self {
         Self { high: (bits >> 64) as u64, low: bits as u64, parts }

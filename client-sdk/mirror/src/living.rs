@@ -235,15 +235,6 @@ pub(crate) async fn set_attributes(inode: &Dir, present: Option<&Entry>, wanted:
     let [uid, gid, mode] = if sets_owner { [uid, gid, mode].map(Some) } else { [None; 3] };
     request!(inode, SetAttr, SetAttrRequest { uid, gid, mode, atime: Some(atime), mtime: Some(mtime) })?;
 
-    if present.is_some_and(|present| present.lacks_mark_of(wanted)) {
-        let content = Some(Content::Directory(true));
-        request!(
-            inode,
-            PutFile,
-            PutFileRequest { content, digest: wanted.attr.digest, condition: Some(Condition::PRESENT) }
-        )?;
-    }
-
     // 2. The old values go first, because all values of an inode share a limit.
     let is_removed = |xattr: &Xattr| sets_owner && xattr.name == CAPABILITY_XATTR && !wanted.is_dir();
     for xattr in old.iter().filter(|xattr| !new.contains(xattr) && !is_removed(xattr)) {
@@ -252,6 +243,14 @@ pub(crate) async fn set_attributes(inode: &Dir, present: Option<&Entry>, wanted:
     let is_altered = |xattr: &Xattr| is_removed(xattr) || sets_owner && xattr.name == acl::ACCESS_XATTR;
     for Xattr { name, value } in new.iter().filter(|xattr| !old.contains(xattr) || is_altered(xattr)).cloned() {
         request!(inode, SetXattr, SetXattrRequest { name, value, mode: XattrMode::Set.into() })?;
+    }
+
+    // 3. The digest of a directory comes last, because the steps above end the mark of an implicit one (R149).
+    let is_implicit = wanted.is_dir() && wanted.attr.digest == Some(Digest::IMPLICIT) && has_seals(inode);
+    if is_implicit && (sets_owner || old != new) || present.is_some_and(|present| present.lacks_mark_of(wanted)) {
+        let content = Some(Content::Directory(true));
+        let condition = Some(Condition::PRESENT);
+        request!(inode, PutFile, PutFileRequest { content, digest: wanted.attr.digest, condition })?;
     }
     Ok(())
 }

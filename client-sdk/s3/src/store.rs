@@ -31,7 +31,7 @@ use crate::error::{Code, Error, Result, if_present};
 use crate::memory::Memory;
 
 /// The digest of a directory that exists only for the keys below it.
-const IMPLICIT: Digest = Digest::new(0, u32::MAX);
+const IMPLICIT: Digest = Digest::IMPLICIT;
 /// So often a call begins again while others change its key or its directories.
 const MAX_ATTEMPTS: usize = 100;
 

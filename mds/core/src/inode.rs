@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use pando_proto::generation::latest;
 use pando_proto::mds::{
-    Attr, BodyRecord, ContentId, DataHome, DentryRecord, FileKind, InodeRecord, Origin, Placement, SharedObjects,
+    Attr, BodyRecord, ContentId, DataHome, DentryRecord, Digest, FileKind, InodeRecord, Origin, Placement,
+    SharedObjects,
 };
 use pando_proto::{Error, Ino, MAX_NAME_BYTES, MAX_PATH_BYTES, Reason};
 use prost::Message;
@@ -117,6 +118,15 @@ pub(crate) fn kind_of(inode: &Inode) -> FileKind {
 pub(crate) fn touch(inode: &mut Inode, now: i64) {
     inode.ctime = now;
     inode.version += 1;
+}
+
+/// Marks a change of its permissions or extended attributes. A gateway must not remove a directory that has such settings
+/// of its own, because the next put would make one without them (R149).
+pub(crate) fn touch_settings(inode: &mut Inode, now: i64) {
+    if is_dir(inode) && inode.digest.as_deref() == Some(&Digest::IMPLICIT) {
+        inode.digest = None;
+    }
+    touch(inode, now);
 }
 
 /// Marks a change of its content. The digest of a directory does not stand for its entries (R148).

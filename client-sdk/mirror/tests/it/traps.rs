@@ -229,6 +229,24 @@ async fn r147_the_digests_of_files_and_directories_arrive() {
     }
 }
 
+#[tokio::test]
+async fn r147_an_implicit_directory_stays_so_although_the_round_sets_its_attributes() {
+    let (a, b) = mirrored("old/").await;
+    let implicit = pando_client::Digest::IMPLICIT;
+    for mode in [0o755, 0o700] {
+        for dir in ["/d/old", "/d/new"] {
+            a.put_dir(dir, &pando_client::PutOptions::default()).await.unwrap();
+            a.set_permissions(dir, mode).await.unwrap();
+            let options = pando_client::PutOptions::default().digest(implicit).xattr("user.mode", mode.to_string());
+            a.put_dir(dir, &options).await.unwrap();
+        }
+        a.mirror_with(&b, Options::default()).await;
+        for dir in ["/d/old", "/d/new"] {
+            assert_eq!(b.metadata(dir).await.unwrap().digest(), Some(implicit), "{dir}");
+        }
+    }
+}
+
 /// The round stops after each number of its steps. A rewrite then meets the old file or the new one.
 #[tokio::test]
 #[ignore = "slow: .ci/run runs it"]

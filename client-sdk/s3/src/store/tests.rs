@@ -231,3 +231,12 @@ async fn r149_no_sweep_changes_the_target_of_a_mirror_before_its_promotion() {
         }
     }
 }
+
+#[tokio::test]
+async fn r149_a_delete_keeps_a_parent_with_permissions_of_its_own() {
+    let (_cluster, bucket) = start().await;
+    put(&bucket, "private/a/f").await.unwrap();
+    bucket.client.set_permissions(bucket.path("private"), 0o700).await.unwrap();
+    bucket.delete(Key("private/a/f"), None).await.unwrap();
+    assert_eq!(bucket.stat("private").await.unwrap().map(|it| (it.mode, it.entries)), Some((0o700, 0)));
+}

@@ -8,7 +8,7 @@ use pando_proto::mds::{GetInlineLimitRequest, GetInlineLimitResponse};
 use pando_proto::{AUTOMATIC_INLINE_LIMIT, Errno, Ino, MAX_INLINE_BYTES};
 
 use crate::inline_limits::own_limit;
-use crate::inode::{Inode, is_dir, touch};
+use crate::inode::{Inode, is_dir, touch_settings};
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::Credentials;
 use crate::resolve::find;
@@ -56,7 +56,7 @@ pub(super) fn set(
     }
     let mut changed = inode.clone();
     changed.inline_limit_plus_one = value.map(parse).transpose()?.map_or(0, |bytes| bytes + 1);
-    touch(&mut changed, view.now());
+    touch_settings(&mut changed, view.now());
     view.put_inode(ino, Arc::new(changed));
     Ok(())
 }

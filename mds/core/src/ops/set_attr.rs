@@ -7,7 +7,9 @@ use pando_proto::{Errno, Ino};
 
 use super::flag;
 use crate::data::{clear_privileges, set_size};
-use crate::inode::{Inode, MODE_BITS, S_ISGID, S_ISUID, attr, is_dir, is_file, placement, touch, touch_content};
+use crate::inode::{
+    Inode, MODE_BITS, S_ISGID, S_ISUID, attr, is_dir, is_file, placement, touch, touch_content, touch_settings,
+};
 use crate::interrupt::OpResult;
 use crate::permission::{Credentials, WRITE};
 use crate::resolve::find;
@@ -34,7 +36,11 @@ pub(crate) fn run(view: &mut View<'_>, request: &SetAttrRequest) -> OpResult<Set
     if permissions(&changed) != permissions(&inode) {
         view.raise_routes(&[(ino, &inode)])?;
     }
-    touch(&mut changed, view.now());
+    if request.mode.is_some() || request.uid.is_some() || request.gid.is_some() {
+        touch_settings(&mut changed, view.now());
+    } else {
+        touch(&mut changed, view.now());
+    }
     let reply = SetAttrResponse { attr: Some(attr(ino, &changed)), placement: placement(&changed) };
     view.put_inode(ino, Arc::new(changed));
     Ok(reply)

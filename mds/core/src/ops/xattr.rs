@@ -14,7 +14,7 @@ use pando_proto::{Errno, Error, Ino};
 
 use super::inline_limit;
 use crate::acl::{self, is_acl};
-use crate::inode::{Inode, S_ISVTX, is_dir, is_file, touch};
+use crate::inode::{Inode, S_ISVTX, is_dir, is_file, touch_settings};
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::{Credentials, READ, WRITE};
 use crate::repair::{LOST_BYTES_XATTR, lost_bytes, lost_parts};
@@ -111,7 +111,7 @@ pub(crate) fn set(view: &mut View<'_>, request: &SetXattrRequest) -> OpResult<Se
     let mut changed = (*inode).clone();
     store(&mut changed, &request.name, &request.value);
     check_size(view, &changed)?;
-    touch(&mut changed, view.now());
+    touch_settings(&mut changed, view.now());
     view.put_inode(ino, Arc::new(changed));
     Ok(SetXattrResponse {})
 }
@@ -168,7 +168,7 @@ fn set_acl(
     if name == pando_proto::acl::ACCESS_XATTR {
         view.raise_routes(&[(ino, inode)])?;
     }
-    touch(&mut changed, view.now());
+    touch_settings(&mut changed, view.now());
     view.put_inode(ino, Arc::new(changed));
     Ok(())
 }
@@ -200,7 +200,7 @@ pub(crate) fn remove(view: &mut View<'_>, request: &RemoveXattrRequest) -> OpRes
     let at = inode.xattrs.iter().position(|xattr| xattr.name == request.name).ok_or(Errno::ENODATA)?;
     let mut changed = (*inode).clone();
     changed.xattrs.remove(at);
-    touch(&mut changed, view.now());
+    touch_settings(&mut changed, view.now());
     view.put_inode(ino, Arc::new(changed));
     Ok(RemoveXattrResponse {})
 }

@@ -8,6 +8,7 @@ use pando_proto::mds::put_file_request::Content;
 use pando_proto::mds::*;
 use pando_proto::{ClientId, Errno};
 
+use crate::permissions::{chmod, chown};
 use crate::rig::*;
 
 const DIGEST: Option<Digest> = Some(Digest::new(7, 0));
@@ -92,6 +93,31 @@ fn r149_only_a_removal_with_a_condition_leaves_a_directory_with_equal_times() {
             rig.ok(op);
             let Attr { atime, mtime, ctime, .. } = rig.stat(dir);
             assert_eq!([atime, ctime] == [mtime; 2], condition.is_some(), "{dir}");
+        }
+    }
+}
+
+#[test]
+fn r149_a_directory_with_settings_of_its_own_is_not_implicit() {
+    let set_xattr = |name: &'static str, value: &'static str| {
+        Op::SetXattr(SetXattrRequest { target: at("d"), name: name.into(), value: value.into(), ..Default::default() })
+    };
+    let touch = Op::SetAttr(SetAttrRequest { target: at("d"), mtime_now: true, ..Default::default() });
+    for (op, is_setting) in [
+        (chmod("d", 0o700), true),
+        (chown("d", 7, 7), true),
+        (set_xattr("user.a", "b"), true),
+        (set_xattr("pando.inline_limit", "0"), true),
+        (touch, false),
+        (write_file("d/f", b""), false),
+    ] {
+        for digest in [Some(Digest::IMPLICIT), DIGEST] {
+            let mut rig = Rig::new(config());
+            let content = Some(Content::Directory(true));
+            rig.ok(Op::PutFile(PutFileRequest { target: at("d"), content, digest, ..Default::default() }.into()));
+            rig.ok(op.clone());
+            let is_ended = is_setting && digest != DIGEST;
+            assert_eq!(rig.stat("d").digest, if is_ended { None } else { digest }, "{op:?}");
         }
     }
 }

@@ -64,9 +64,11 @@ impl Forest {
 
     pub fn put_dir_step(&mut self, step: Step, path: &str) {
         let step = Step { uid: 0, ..step };
-        self.check(step, Op::PutFile(request(step, path, Content::Directory(true)).into()), |forest| {
+        let digest = Some(if step.x.is_multiple_of(3) { digest_of(step.x) } else { Digest::IMPLICIT });
+        let op = Op::PutFile(PutFileRequest { digest, ..request(step, path, Content::Directory(true)) }.into());
+        self.check(step, op, |forest| {
             let node = forest.model.edit(forest.model.find(0, path, false)?);
-            node.digest = Some(digest_of(step.x));
+            node.digest = digest;
             node.ctime = forest.now;
             Ok(())
         });

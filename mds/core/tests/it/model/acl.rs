@@ -116,7 +116,7 @@ impl Model {
             node.store_access_acl(acl);
         }
         if *node != before {
-            node.ctime = now;
+            node.note_new_settings(now);
         }
         Ok(())
     }

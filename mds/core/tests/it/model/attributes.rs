@@ -1,9 +1,17 @@
 //! Changes the attributes of an inode.
 
 use pando_proto::Errno;
-use pando_proto::mds::FileKind;
+use pando_proto::mds::{Digest, FileKind};
 
-use super::{Id, Model, Res};
+use super::{Id, Model, Node, Res};
+
+impl Node {
+    /// Notes a change of the mode, the owner or an extended attribute. A directory is not implicit afterwards (R149).
+    pub(super) fn note_new_settings(&mut self, now: i64) {
+        self.ctime = now;
+        self.digest.take_if(|digest| *digest == Digest::IMPLICIT);
+    }
+}
 
 impl Model {
     pub fn chmod(&mut self, now: i64, uid: u32, path: &str, mode: u32) -> Res<Id> {
@@ -14,7 +22,7 @@ impl Model {
         }
         node.mode = if uid != 0 && uid != node.gid { mode & !0o2000 } else { mode };
         node.copy_mode_to_acl();
-        node.ctime = now;
+        node.note_new_settings(now);
         Ok(id)
     }
 
@@ -31,7 +39,7 @@ impl Model {
                 node.mode &= !0o2000;
             }
         }
-        node.ctime = now;
+        node.note_new_settings(now);
         Ok(id)
     }
 
@@ -55,7 +63,7 @@ impl Model {
         self.check(uid, id, 2)?;
         let node = self.edit(id);
         node.xattrs.insert(name.to_owned(), value.to_vec());
-        node.ctime = now;
+        node.note_new_settings(now);
         Ok(())
     }
 }

@@ -91,7 +91,8 @@ impl Model {
 
     pub fn set_mode(&mut self, now: i64, id: Id, mode: u32) {
         let node = self.edit(id);
-        (node.mode, node.ctime) = (mode, now);
+        node.mode = mode;
+        node.note_new_settings(now);
         node.copy_mode_to_acl();
     }
 
