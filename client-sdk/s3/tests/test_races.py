@@ -6,6 +6,7 @@ import random
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
+from select import select
 
 import pytest
 
@@ -118,6 +119,28 @@ def test_a_download_outlasts_a_put_and_breaks_off_after_a_write_in_place(gateway
     assert replaced.read().count(b"1") == 40 * MIB
     with pytest.raises(http.client.IncompleteRead):
         written.read()
+
+
+def test_new_metadata_of_a_hard_link_undo_no_put(cluster, gateway, second, bucket):
+    def has_met_the_copy():
+        with open(bucket.dir / "large", "wb") as file:
+            file.truncate(64 * MIB)
+        (bucket.dir / "f").unlink(missing_ok=True)
+        (bucket.dir / "f").hardlink_to(bucket.dir / "large")
+        copy = gateway.begin("PUT", path, headers={"x-amz-copy-source": path, "x-amz-metadata-directive": "REPLACE"})
+        wait_for(lambda: gateway.metric("free_budget_bytes") < 128 * MIB or select([copy.sock], [], [], 0)[0], pause=0)
+        stop(cluster.processes["first"])
+        try:
+            assert second.call("PUT", path, b"new") == b""
+        finally:
+            cluster.processes["first"].send_signal(signal.SIGCONT)
+        # After 10 s, the error comes with the status 200.
+        answer = copy.getresponse().read()
+        assert bucket.etag("f") == etag_of(b"new")
+        return b"ServiceUnavailable" in answer
+
+    path = f"/{bucket.name}/f"
+    wait_for(has_met_the_copy)
 
 
 def test_an_upload_follows_its_directory_to_another_rank(cluster, gateway, bucket):

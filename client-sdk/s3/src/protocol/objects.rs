@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
+use pando_client::Condition;
 use pando_rpc::RateLimitedLog;
 use parking_lot::Mutex;
 use s3s::Body;
@@ -186,19 +187,24 @@ pub(super) async fn copy_object(call: &mut Call, input: CopyObjectInput) -> Resu
                 .because("the metadata directive is COPY or REPLACE, and a copy to itself needs REPLACE"));
         }
     };
-    if is_own_source && source.attr.nlink == 1 {
-        if call.header(ALGORITHM_HEADER).is_none() && bucket.may_write(key).await? {
-            return bucket.replace_headers(key, source, headers, condition).await.map(copied);
-        }
-        // New metadata must not bring old bytes back.
-        condition.get_or_insert(pando_client::Condition::tagged(source.attr.tag()));
+    let has_one_name = source.attr.nlink == 1;
+    if is_own_source && has_one_name && call.header(ALGORITHM_HEADER).is_none() && bucket.may_write(key).await? {
+        return bucket.replace_headers(key, source, headers, condition).await.map(copied);
+    }
+    // New metadata must not bring old bytes back. A client without such a condition just tries again.
+    let is_own_condition = is_own_source && condition.is_none_or(|it| it == Condition::PRESENT);
+    if is_own_condition {
+        condition = Some(Condition::tagged(source.attr.tag()));
     }
     let algorithm =
         call.header(ALGORITHM_HEADER).map(Algorithm::parse).transpose()?.or(Algorithm::stored_in(&source.headers));
     let mut draft = bucket.draft(key, source.attr.size).await?;
     call.begin_copy();
     let digest = payload::copy(content, &mut draft, algorithm, &mut headers).await?;
-    Ok(copied(Object { attr: bucket.put(key, draft, (digest, &headers), condition).await?, headers }))
+    match bucket.put(key, draft, (digest, &headers), condition).await {
+        Err(error) if is_own_condition && error.code == Code::PreconditionFailed => Err(Error::changing()),
+        made => Ok(copied(Object { attr: made?, headers })),
+    }
 }
 
 fn copied(Object { attr, headers }: Object) -> CopyObjectOutput {
