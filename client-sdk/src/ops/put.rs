@@ -19,6 +19,8 @@ const FILE_MODE: u32 = 0o666;
 const DIR_MODE: u32 = 0o777;
 /// So often a put follows a directory that moves to another subtree.
 const MAX_COPIES: usize = 4;
+/// The step of such a copy. It is small, because one split makes all running puts of a server copy at once.
+const FOLLOW_STEP_BYTES: usize = 512 << 10;
 
 /// The things that a put stores beside the content, and its condition.
 #[derive(Clone, Debug, Default)]
@@ -95,7 +97,7 @@ impl Client {
                 break;
             }
             let copy = self.begin_put(directory_of(path), file.metadata().await?.len()).await?;
-            Box::pin(super::read_write::copy_bytes(file, &copy)).await?;
+            Box::pin(super::read_write::copy_bytes(file, &copy, FOLLOW_STEP_BYTES)).await?;
             outcome = self.put_content(path, Content::Unnamed(copy.ino()), options).await;
         }
         outcome

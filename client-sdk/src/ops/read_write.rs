@@ -91,10 +91,10 @@ impl PlacementSource for FileAtPath<'_> {
 }
 
 /// Copies the content of a file to an empty one, and returns its length.
-pub(super) async fn copy_bytes(source: &File, copy: &File) -> Result<u64> {
+pub(super) async fn copy_bytes(source: &File, copy: &File, step_bytes: usize) -> Result<u64> {
     let mut offset = 0;
     loop {
-        let data = source.read_at(offset, COPY_STEP_BYTES).await?;
+        let data = source.read_at(offset, step_bytes).await?;
         if data.is_empty() {
             return Ok(offset);
         }
@@ -258,7 +258,7 @@ impl Client {
         if !copy.metadata().await?.is_empty() {
             copy.set_len(0).await?;
         }
-        let length = copy_bytes(&source, &copy).await?;
+        let length = copy_bytes(&source, &copy, COPY_STEP_BYTES).await?;
         copy.set_permissions(found.mode()).await?;
         source.close().await?;
         copy.close().await?;

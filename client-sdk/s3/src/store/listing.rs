@@ -17,6 +17,8 @@ use crate::error::{Code, Error, Result};
 const BEYOND: u8 = 0xff;
 /// The further names of a first request, for those that are hidden or held back.
 const SPARE_ENTRIES: usize = if cfg!(test) { 0 } else { 16 };
+/// If the directories above hold more entries, a directory begins with a small page. A key can have 512 levels.
+const MAX_HELD_ENTRIES: usize = if cfg!(test) { 3 } else { 2048 };
 
 /// The keys that a client asks for. An empty text means none.
 #[derive(Debug, Default)]
@@ -124,9 +126,15 @@ impl Walk<'_> {
         while self.found.len() < self.limit
             && let Some(level) = levels.last_mut()
         {
-            match self.next_in(level).await? {
-                Some((key, attr)) => levels.extend(self.visit(key, attr).await?),
-                None => drop(levels.pop()),
+            let Some((key, attr)) = self.next_in(level).await? else {
+                levels.pop();
+                continue;
+            };
+            if let Some(mut below) = self.visit(key, attr).await? {
+                if levels.iter().map(|above| above.held.len()).sum::<usize>() > MAX_HELD_ENTRIES {
+                    below.page_entries = SPARE_ENTRIES + 1;
+                }
+                levels.push(below);
             }
         }
         Ok(())
