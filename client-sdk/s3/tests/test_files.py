@@ -2,10 +2,11 @@
 
 import os
 import signal
+from select import select
 
 import pytest
 
-from rig import MIB, etag_of, refused, wait_for
+from rig import MIB, etag_of, outcome, refused, wait_for
 
 SIZES = [100, 100_000, 5 * MIB]
 
@@ -94,15 +95,22 @@ def test_a_quota_gives_a_status_that_clients_do_not_repeat(cluster, gateway, buc
     bucket.delete_object(Key="first")
 
 
-def test_a_put_waits_for_the_lease_of_a_frozen_mount(cluster, bucket):
-    bucket.put("f", b"old")
-    assert (bucket.dir / "f").read_bytes() == b"old"
-    os.killpg(cluster.processes["mount"].pid, signal.SIGSTOP)
-    try:
-        bucket.put("f", b"new")
-    finally:
-        os.killpg(cluster.processes["mount"].pid, signal.SIGCONT)
-    wait_for(lambda: (bucket.dir / "f").read_bytes() == b"new")
+def test_a_put_waits_for_the_lease_of_a_frozen_mount(cluster, gateway, bucket):
+    def has_waited():
+        bucket.put("f", b"old")
+        assert (bucket.dir / "f").read_bytes() == b"old"
+        os.killpg(cluster.processes["mount"].pid, signal.SIGSTOP)
+        try:
+            put = gateway.begin("PUT", f"/{bucket.name}/f", b"new")
+            is_held = not select([put.sock], [], [], 0.5)[0]
+            assert outcome(put) == b""
+        finally:
+            os.killpg(cluster.processes["mount"].pid, signal.SIGCONT)
+        wait_for(lambda: (bucket.dir / "f").read_bytes() == b"new")
+        return is_held
+
+    # A rank may give no lease for a directory that has just changed.
+    wait_for(has_waited, pause=1)
 
 
 def test_ranges_and_conditions_of_reads(gateway, bucket):

@@ -82,6 +82,7 @@ def test_bad_keys_are_refused_also_as_a_source(gateway, bucket):
         ".snapshots/x": "AccessDenied",
     }.items():
         assert {gateway.call("PUT", f"/{bucket.name}/{key}", bytes(size)) for size in [1, MIB]} == {code}
+    assert b"is read-only: choose" in gateway.begin("PUT", f"/{bucket.name}/a/.snapshots").getresponse().read()
     with refused("NoSuchUpload"):
         bucket.abort_multipart_upload(Key="a/b", UploadId="../a")
     assert gateway.call("GET", "/../buckets") == "InvalidBucketName" and bucket.listed() == ["a/b"]
