@@ -14,7 +14,7 @@ use tokio::runtime::RuntimeFlavor;
 use crate::builder::{ClientBuilder, Mons};
 use crate::path::Checked;
 use crate::session::{CallResult, Destination, LocatedResult, Session};
-use crate::{Error, Result};
+use crate::{Error, RemovalPurpose, Result};
 
 /// A session with a Pando cluster. Clones share the session.
 ///
@@ -27,8 +27,8 @@ pub struct Client {
     guard: Arc<SessionGuard>,
     caller: Arc<Caller>,
     deadline: Duration,
-    /// The calls empty a directory in order to remove it (R116).
-    pub(crate) removes_tree: bool,
+    /// A trash stores this with each name that the calls remove (R116).
+    pub(crate) removal_purpose: RemovalPurpose,
 }
 
 /// Longest time that the drop of a client in `main` waits for the mons.
@@ -83,7 +83,7 @@ impl Client {
             guard: Arc::new(SessionGuard { session: Arc::new(session) }),
             caller: Arc::new(caller),
             deadline,
-            removes_tree: false,
+            removal_purpose: RemovalPurpose::Named,
         }
     }
 

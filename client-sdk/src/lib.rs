@@ -79,6 +79,8 @@ pub use snapshots::{
     CloneEnd, CloneInfo, CloneLifetime, CloneOptions, Difference, DifferenceKind, Snapshot, SnapshotList, SnapshotPath,
     SnapshotSchedule, SnapshotVersion, SnapshotVersions,
 };
+#[doc(hidden)]
+pub use trash::RemovalPurpose;
 pub use trash::{PlannedEntry, RestoreChoice, RestoreOptions, RestorePlan, Restored, Trash, TrashEntry};
 pub use types::{
     DirEntry, DirectoryLimit, FileKind, FsStats, InlineLimit, InlineLimitSource, Location, Metadata, RenameMode,

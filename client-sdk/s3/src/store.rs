@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use pando_client::{Client, Digest, Dir};
+use pando_client::{Client, Digest, Dir, RemovalPurpose};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{Attr, FileKind, ReaddirRequest, ReaddirResponse};
@@ -44,7 +44,8 @@ pub(crate) struct Store {
 
 impl Store {
     pub fn buckets_of(&self, client: &Client) -> Result<Buckets> {
-        Ok(Buckets { client: client.refusing_symlinks()?, store: self.clone() })
+        let client = client.refusing_symlinks()?.removing_for(RemovalPurpose::ForOthers);
+        Ok(Buckets { client, store: self.clone() })
     }
 }
 
@@ -80,6 +81,11 @@ fn wrong_answer() -> Error {
 }
 
 impl Bucket {
+    /// Returns the bucket for removals that no client has asked for. A restore leaves those in the trash (R116).
+    fn for_cleanup(&self) -> Self {
+        Self { client: self.client.clone().removing_for(RemovalPurpose::Cleanup), ..self.clone() }
+    }
+
     /// Returns the path of a checked key, or of a name of the gateway.
     fn path(&self, key: &str) -> PathBuf {
         if key.is_empty() { self.dir.clone() } else { self.dir.join(key.trim_matches('/')) }

@@ -50,6 +50,29 @@ def test_a_trash_a_snapshot_a_clone_and_a_rename_keep_an_object(cluster, bucket,
     assert "d/f" in cluster.pando("trash", "ls", bucket.path)
 
 
+@pytest.mark.parametrize("restored", ["", "/d"])
+def test_a_restore_undoes_the_deletes_of_all_gateways_and_nothing_else(cluster, second, bucket, restored):
+    cluster.pando("trash", "on", bucket.path)
+    other = bucket.through(second.client())
+    contents = {"d/a/f": b"new", "d/b": b"b", "d/empty/": b"", "d/last": b"last"}
+    bucket.put("d/a/f", b"old")
+    for key, body in contents.items():
+        bucket.put(key, body)
+    for door, key in zip([other, bucket] * 2, contents):
+        door.delete_object(Key=key)
+    # The work in the bucket goes on: an overwrite, and an upload whose part the gateway removes.
+    bucket.put("busy")
+    upload = {"Key": "busy", "UploadId": bucket.create_multipart_upload(Key="busy")["UploadId"]}
+    part = {"PartNumber": 1, "ETag": bucket.upload_part(PartNumber=1, Body=b"busy", **upload)["ETag"]}
+    bucket.complete_multipart_upload(MultipartUpload={"Parts": [part]}, **upload)
+
+    cluster.pando("trash", "restore", bucket.path + restored)
+    assert {key: bucket.get(key) for key in bucket.listed()} == contents | {"busy": b"busy"}
+    # The directories go with their keys again.
+    bucket.delete_objects(Delete={"Objects": [{"Key": key} for key in contents]})
+    assert os.listdir(bucket.dir) == ["busy"]
+
+
 @pytest.mark.parametrize("size", SIZES)
 def test_a_put_leaves_other_hard_links_alone_also_in_another_subtree(cluster, bucket, size):
     etag = bucket.put("far/f", b"old")

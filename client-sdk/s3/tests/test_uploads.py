@@ -125,7 +125,7 @@ def test_a_broken_part_keeps_its_earlier_copy_and_a_completion_can_be_repeated(c
     assert [bucket.get("d/f", PartNumber=number) for number in [1, 2]] == [bodies[2], b"end"]
     with refused("NoSuchUpload"):
         complete(bucket, [first])
-    cluster.pando("trash", "restore", f"{bucket.path}/.pando-s3-0")
+    cluster.pando("trash", "restore", "--since=1h", f"{bucket.path}/.pando-s3-0")
     assert {part.stat().st_size for part in bucket.dir.glob(".pando-s3-0/*/*")} == {0}
 
 

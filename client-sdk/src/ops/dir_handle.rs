@@ -13,7 +13,7 @@ use super::names::DIR_MODE;
 use pando_proto::mds::UnshareRequest;
 
 use crate::path::{self, Base, Checked};
-use crate::{Client, Error, Metadata, ReadDir, ReadDirOptions, RenameMode, Result};
+use crate::{Client, Error, Metadata, ReadDir, ReadDirOptions, RemovalPurpose, RenameMode, Result};
 
 /// A directory, identified by its inode number. Its calls concern this directory, also after it was renamed. So a
 /// program that walks a tree through `Dir`s stays in the tree, even if somebody replaces directories by symlinks.
@@ -70,7 +70,7 @@ impl Dir {
 
     /// Marks the removals in and below this directory as parts of the removal of a tree (R116).
     pub(crate) fn for_tree_removal(mut self) -> Self {
-        self.client.removes_tree = true;
+        self.client.removal_purpose = RemovalPurpose::Tree;
         self
     }
 

@@ -10,6 +10,7 @@ use pando_proto::{Errno, Reason};
 
 use super::read_write::COPY_STEP_BYTES;
 use crate::client::call;
+use crate::path::Checked;
 use crate::replace::{Temporary, directory_of};
 use crate::{Client, File, Metadata, OpenOptions, Result, path};
 
@@ -107,7 +108,11 @@ impl Client {
     ///
     /// Errors: as [`put`](Self::put); ENOTDIR if the name leads to something else.
     pub async fn put_dir(&self, path: impl AsRef<Path>, options: &PutOptions) -> Result<Metadata> {
-        self.send_put(path.as_ref(), Content::Directory(true), options).await
+        self.put_dir_at(&path::check(path.as_ref())?, options).await
+    }
+
+    pub(crate) async fn put_dir_at(&self, path: &Checked, options: &PutOptions) -> Result<Metadata> {
+        self.send_put(path, Content::Directory(true), options).await
     }
 
     /// Removes a file if a condition holds.
@@ -143,7 +148,7 @@ impl Client {
     }
 
     async fn put_content(&self, path: &Path, content: Content, options: &PutOptions) -> Result<Metadata> {
-        match self.send_put(path, content.clone(), options).await {
+        match self.send_put(&path::check(path)?, content.clone(), options).await {
             Err(error) if error.errno() == Errno::EMLINK && options.condition.is_none() => {
                 Box::pin(self.put_by_rename(path, content, options)).await
             }
@@ -156,15 +161,14 @@ impl Client {
         // The put works without the sweep.
         let _ = self.sweep_temporaries(directory_of(path)).await;
         let temporary = Temporary::beside(self, path);
-        let made = self.send_put(&temporary.path, content, options).await?;
+        let made = self.send_put(&path::check(&temporary.path)?, content, options).await?;
         self.rename(&temporary.path, path).await?;
         temporary.forget();
         Ok(made)
     }
 
-    async fn send_put(&self, path: &Path, content: Content, options: &PutOptions) -> Result<Metadata> {
+    async fn send_put(&self, path: &Checked, content: Content, options: &PutOptions) -> Result<Metadata> {
         self.require(Feature::Puts)?;
-        let path = &path::check(path)?;
         let PutOptions { digest, xattrs, condition } = options.clone();
         let request = PutFileRequest {
             caller: self.caller(),
@@ -175,7 +179,6 @@ impl Client {
             digest,
             xattrs,
             condition,
-            remover: self.remover(),
         };
         Metadata::from_proto(call!(self, path, PutFile, Box::new(request))?.attr)
     }

@@ -38,7 +38,7 @@ pub(super) enum Verdict {
     Separate,
     /// The name was removed too long before the deletion.
     Older,
-    /// A rename has given the name to another file.
+    /// A put or a rename has given the name to another file.
     Replaced,
 }
 

@@ -61,12 +61,40 @@ pub struct Trash {
     pub keep: Duration,
 }
 
+/// The reason for which a client removes names. A restore tells one deletion from another by it (R116).
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RemovalPurpose {
+    /// The user of this program has named them.
+    Named,
+    /// The program empties a directory in order to remove it.
+    Tree,
+    /// The program is a server, and does not know the process that has asked for the removal.
+    ForOthers,
+    /// The program removes its own temporary files.
+    Cleanup,
+}
+
 impl Client {
+    /// Returns a client for the same session whose removals have this purpose.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn removing_for(mut self, purpose: RemovalPurpose) -> Self {
+        self.removal_purpose = purpose;
+        self
+    }
+
     /// Describes this program for a removal, if the cluster has ever had a trash. The session stands for the process (R116).
     pub(crate) fn remover(&self) -> Option<Remover> {
         self.map().trash?;
-        let manner = if self.removes_tree { RemovalManner::Recursive } else { RemovalManner::Named };
-        Some(Remover { process: 1, program: PROGRAM.clone(), manner: manner.into(), ..Remover::default() })
+        let (process, manner) = match self.removal_purpose {
+            RemovalPurpose::Named => (1, RemovalManner::Named),
+            RemovalPurpose::Tree => (1, RemovalManner::Recursive),
+            RemovalPurpose::ForOthers => (0, RemovalManner::Named),
+            RemovalPurpose::Cleanup => (1, RemovalManner::AfterWork),
+        };
+        Some(Remover { process, program: PROGRAM.clone(), manner: manner.into(), ..Remover::default() })
     }
 
     /// Returns all directories with a trash, sorted by path. This needs no request.

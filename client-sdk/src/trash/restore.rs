@@ -17,7 +17,7 @@ use super::living::LivingInode;
 use super::place::{Entry, PARALLEL_PLACES};
 use super::plan::{Folder, Plan};
 use crate::path::Checked;
-use crate::{Client, Dir, Error, Result};
+use crate::{Client, Condition, Dir, Error, PutOptions, Result};
 
 /// Groups of files that are copied at the same time.
 const PARALLEL_GROUPS: usize = 8;
@@ -67,7 +67,7 @@ pub struct Restored {
     pub older: u64,
     /// The number of entries that were left out because their removals were no part of the deletion.
     pub separate: u64,
-    /// The number of files that were left out because a rename had replaced them, at about the time of the deletion.
+    /// The number of files that were left out because a put or a rename had replaced them, at about the time of the deletion.
     pub replaced: u64,
     /// The number of entries that came back although an earlier deletion may have removed them.
     /// [`plan_restore`](Client::plan_restore) names them.
@@ -204,7 +204,14 @@ impl Restore<'_> {
         }
         let has_owner = content::set_attributes(self.client, dir.checked(), attr, &xattrs).await?;
         self.outcome.lock().changed_owners += u64::from(!has_owner);
-        Ok(())
+        // The digest makes a directory an S3 key, or lets it go with its last key. The attributes would end it (R149).
+        let Some(digest) = attr.digest else { return Ok(()) };
+        let options = PutOptions::default().digest(digest).condition(Condition::PRESENT);
+        match self.client.put_dir_at(dir.checked(), &options).await {
+            // The restored mode may forbid the change.
+            Err(error) if matches!(error.errno(), Errno::EACCES | Errno::EPERM) => Ok(()),
+            outcome => outcome.map(drop),
+        }
     }
 
     /// Copies each inode once, and then adds the further names.

@@ -142,7 +142,7 @@ fn print_counts(session: &Session, path: &Path, restored: &Restored, is_dry_run:
         (of_others, "Left out because they belong to other users; restore each by its path"),
         (
             restored.replaced,
-            "Left out because a rename has replaced them; `--dry-run` names them, and `--since` with `--to` brings them",
+            "Left out because a PUT or a rename has replaced them; `--dry-run` names them, and `--since` with `--to` brings them",
         ),
         (changed_owners, "Restored with another owner or group"),
         (

@@ -158,7 +158,8 @@ impl Bucket {
     ///
     /// Errors: the cluster does not answer, or the bucket is gone.
     pub async fn remove_leftovers(&self, age: Duration) -> Result<bool> {
-        let mut walk = Walk::begin(self, moment_before(age)).await?;
+        let bucket = self.for_cleanup();
+        let mut walk = Walk::begin(&bucket, moment_before(age)).await?;
         while walk.advance().await? {}
         Ok(walk.has_all_rights)
     }

@@ -11,6 +11,7 @@ use pando_local_cluster::{LocalCluster, Options};
 use rand::prelude::*;
 
 use super::leftovers::Walk;
+use super::uploads::empty_part;
 use super::{Bucket, Draft, Key, Query, Store};
 use crate::error::{Code, Result};
 use crate::headers::Headers;
@@ -239,4 +240,24 @@ async fn r149_a_delete_keeps_a_parent_with_permissions_of_its_own() {
     bucket.client.set_permissions(bucket.path("private"), 0o700).await.unwrap();
     bucket.delete(Key("private/a/f"), None).await.unwrap();
     assert_eq!(bucket.stat("private").await.unwrap().map(|it| (it.mode, it.entries)), Some((0o700, 0)));
+}
+
+#[tokio::test]
+async fn r150_the_removal_of_a_part_empties_no_file_that_has_taken_its_name() {
+    let (_cluster, bucket) = start().await;
+    let client = &bucket.client;
+    put(&bucket, "upload/part").await.unwrap();
+    let listed = bucket.stat("upload/part").await.unwrap().unwrap();
+    client.write(bucket.path("other"), "bytes").await.unwrap();
+    client.rename(bucket.path("other"), bucket.path("upload/part")).await.unwrap();
+    empty_part(&client.open_dir(bucket.path("upload")).await.unwrap(), "part", &listed).await;
+    assert_eq!(client.read(bucket.path("upload/part")).await.unwrap(), "bytes");
+}
+
+#[tokio::test]
+async fn r149_a_listing_leaves_out_a_temporary_file() {
+    let (_cluster, bucket) = start().await;
+    let _replacement = bucket.client.begin_replacement(bucket.path("f"), ReplaceOptions::default()).await.unwrap();
+    assert_eq!(bucket.head().await.unwrap().entries, 1);
+    assert!(bucket.list(&Query::default(), 10).await.unwrap().is_empty());
 }

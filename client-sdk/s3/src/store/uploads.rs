@@ -6,8 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use pando_client::{Condition, Digest, Errno};
-use pando_proto::mds::{Attr, DirEntry, FileKind, ReaddirRequest};
+use pando_client::{Condition, Digest, Dir, Errno};
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::{Attr, DirEntry, FileKind, ReaddirRequest, SetAttrRequest};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::names::UPLOADS_PREFIX;
@@ -49,6 +50,18 @@ fn named_object(entry: DirEntry) -> Option<(String, Object)> {
     let xattr = entry.details.iter().flat_map(|it| &it.xattrs).find(|it| it.name == XATTR);
     let object = Object::new(entry.attr.unwrap_or_default(), xattr.map_or(&[], |it| &it.value));
     Some((String::from_utf8(entry.name.into()).ok()?, object))
+}
+
+/// Truncates a listed part, because a trash would keep its bytes. A removal works without that, as on a full disk.
+pub(super) async fn empty_part(upload: &Dir, name: &str, listed: &Attr) {
+    if listed.kind() != FileKind::File || listed.nlink != 1 || listed.digest.is_none() {
+        return;
+    }
+    // The request names the inode. The owner of the upload may have given the name to the file of another user by now.
+    let part = upload.child(name.as_bytes(), listed.ino);
+    let (caller, target) = part.caller_and_target();
+    let request = SetAttrRequest { caller, target: Some(target), size: Some(0), ..Default::default() };
+    let _ = part.request(Op::SetAttr(request)).await;
 }
 
 impl Bucket {
@@ -93,7 +106,7 @@ impl Bucket {
                     // The directory has an entry now, so nobody can put another one in its place by `rmdir`.
                     let own = self.client.caller().unwrap_or_default().uid;
                     if self.stat(&self.own_uploads()).await?.is_some_and(|it| it.uid != own) {
-                        let _ = self.client.remove_dir(uploads.join(&id)).await;
+                        let _ = self.for_cleanup().client.remove_dir(uploads.join(&id)).await;
                         return Err(Code::AccessDenied
                             .because(format!("{} belongs to another user: remove it", uploads.display())));
                     }
@@ -190,20 +203,18 @@ impl Bucket {
         if self.stat(dir).await?.is_some_and(|it| it.entries > 0) {
             return Ok(false);
         }
-        match self.client.remove_dir(self.path(dir)).await {
+        match self.for_cleanup().client.remove_dir(self.path(dir)).await {
             Err(error) if error.errno() == Errno::ENOTEMPTY => Ok(false),
             outcome => if_present(outcome).map(|_| true),
         }
     }
 
     async fn remove_upload(&self, dir: &str) -> Result<()> {
+        let client = &self.for_cleanup().client;
+        let Some(upload) = &if_present(client.open_dir(self.path(dir)).await)? else { return Ok(()) };
         let remove = |(name, part): (String, Object)| async move {
-            let path = self.path(dir).join(name);
-            // A trash would keep the bytes. The removal works without this step, for example on a full disk.
-            if part.attr.kind() == FileKind::File && part.attr.nlink == 1 && part.attr.digest.is_some() {
-                let _ = self.client.truncate(&path, 0).await;
-            }
-            if_present(self.client.remove_file(path).await).map(drop)
+            empty_part(upload, &name, &part.attr).await;
+            if_present(client.remove_file(self.path(dir).join(name)).await).map(drop)
         };
         // Further parts may still arrive.
         for _ in 0..MAX_ATTEMPTS {

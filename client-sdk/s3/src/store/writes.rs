@@ -54,7 +54,7 @@ impl Bucket {
                     Box::pin(self.make_parents(key)).await
                 }
                 Errno::EEXIST | Errno::ECANCELED if key.is_directory() => Ok(()),
-                Errno::EISDIR if Box::pin(self.prune(key.0)).await => Ok(()),
+                Errno::EISDIR if Box::pin(self.for_cleanup().prune(key.0)).await => Ok(()),
                 _ => Err(error.into()),
             };
             if let Err(error) = prepared {
@@ -63,7 +63,7 @@ impl Bucket {
             }
         }
         if has_made_parents && failure.code != Code::ServiceUnavailable {
-            Box::pin(self.prune_each(&key.parents())).await;
+            Box::pin(self.for_cleanup().prune_each(&key.parents())).await;
         }
         Err(failure)
     }

@@ -17,7 +17,6 @@ use crate::inode::{Inode, S_ISGID, S_ISUID, attr, is_dir, touch};
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::Credentials;
 use crate::resolve::{Entry, Resolved, entry, find, remote_owner, walk};
-use crate::trash::note_remover;
 use crate::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, request: &PutFileRequest) -> OpResult<PutFileResponse> {
@@ -73,7 +72,7 @@ fn free_name(view: &mut View<'_>, who: Credentials<'_>, request: &PutFileRequest
         return Err(condition::foreign_inode());
     }
     condition::check(condition, Some((dentry.ino, &victim)))?;
-    note_remover(view, request.remover.as_ref());
+    // No remover is noted, so a trash marks the file as replaced (R116).
     drop_link(view, entry.dir, &entry.name, dentry.ino, &victim)?;
     let dir = Arc::make_mut(&mut entry.dir_inode);
     dir.entries = dir.entries.saturating_sub(1);

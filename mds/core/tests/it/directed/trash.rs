@@ -201,3 +201,13 @@ fn r116_an_entry_names_its_remover_with_16_bytes_of_the_program() {
     let removers = Vec::from_iter(shell.trash_page(of_root(0)).entries.into_iter().map(|entry| entry.remover));
     assert_eq!(removers, [Some(deleter), Some(replacer)]);
 }
+
+#[test]
+fn r148_the_file_that_a_put_replaces_is_no_deletion() {
+    let mut shell = with_trash();
+    shell.ok(write_file("a", b"old"));
+    let content = Some(put_file_request::Content::Data("new".into()));
+    shell.ok(Op::PutFile(PutFileRequest { target: at("a"), content, ..Default::default() }.into()));
+    let entries = shell.trash_page(of_root(0)).entries;
+    assert_eq!(Vec::from_iter(entries.into_iter().map(|it| it.remover.unwrap().manner())), [RemovalManner::Replaced]);
+}
