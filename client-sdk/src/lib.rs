@@ -79,9 +79,9 @@ pub use snapshots::{
     CloneEnd, CloneInfo, CloneLifetime, CloneOptions, Difference, DifferenceKind, Snapshot, SnapshotList, SnapshotPath,
     SnapshotSchedule, SnapshotVersion, SnapshotVersions,
 };
-#[doc(hidden)]
-pub use trash::RemovalPurpose;
 pub use trash::{PlannedEntry, RestoreChoice, RestoreOptions, RestorePlan, Restored, Trash, TrashEntry};
+#[doc(hidden)]
+pub use trash::{RemovalPurpose, UPLOADS_PREFIX};
 pub use types::{
     DirEntry, DirectoryLimit, FileKind, FsStats, InlineLimit, InlineLimitSource, Location, Metadata, RenameMode,
     SetTime, XattrMode,

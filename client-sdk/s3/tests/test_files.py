@@ -73,6 +73,36 @@ def test_a_restore_undoes_the_deletes_of_all_gateways_and_nothing_else(cluster, 
     assert os.listdir(bucket.dir) == ["busy"]
 
 
+@pytest.mark.parametrize("is_alive", [False, True])
+@pytest.mark.parametrize("words", ["", "/d", "/d --since=1h", "/d --to={}/copy"])
+def test_a_restore_finds_the_keys_of_a_prefix_that_has_come_and_gone(cluster, bucket, words, is_alive):
+    cluster.pando("trash", "on", bucket.path)
+    steps = [("d/a/f", b"old"), ("d/a/g", b"g"), ("d/a/f", b"new"), ("d/lock", b"")]
+    for number, (key, body) in enumerate(steps):
+        if is_alive and number == len(steps) - 1:
+            bucket.put("d/kept")
+        bucket.put(key, body)
+        bucket.delete_object(Key=key)
+    cluster.pando("trash", "restore", "--merge", *(bucket.path + words.format(bucket.path)).split())
+    top = "copy" if "--to" in words else "d"
+    restored = {key.replace(top, "d", 1): bucket.get(key) for key in bucket.listed(Prefix=top) if key != "d/kept"}
+    assert restored == dict(steps)
+
+
+def test_a_restore_brings_no_ended_upload_back(cluster, bucket):
+    cluster.pando("trash", "on", bucket.path)
+    bucket.put("f")
+    bucket.delete_object(Key="f")
+    # The directory of the uploads goes after the first one, and stays after the second.
+    for open_uploads in [[], ["open"]]:
+        for key in open_uploads:
+            bucket.create_multipart_upload(Key=key)
+        bucket.abort_multipart_upload(Key="g", UploadId=bucket.create_multipart_upload(Key="g")["UploadId"])
+        cluster.pando("trash", "restore", "--since=1h", "--merge", bucket.path)
+        assert [it["Key"] for it in bucket.list_multipart_uploads().get("Uploads", [])] == open_uploads
+    assert bucket.listed() == ["f"] and ".pando-s3" not in cluster.pando("trash", "ls", bucket.path)
+
+
 @pytest.mark.parametrize("size", SIZES)
 def test_a_put_leaves_other_hard_links_alone_also_in_another_subtree(cluster, bucket, size):
     etag = bucket.put("far/f", b"old")

@@ -10,6 +10,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_proto::mds::{self, Attr, FileKind, ReadTrashRequest, ReadTrashResponse, Remover, TrashKey};
 use pando_proto::{Errno, MAX_PATH_BYTES};
 
+use super::UPLOADS_PREFIX;
 use crate::client::call;
 use crate::path::Checked;
 use crate::{Client, Dir, Error, ReadDirOptions, Result, path};
@@ -76,6 +77,12 @@ impl Entry {
     pub fn is_dir(&self) -> bool {
         self.attr.kind() == FileKind::Directory
     }
+
+    /// Returns true for a directory that a put has made. It goes with its last S3 key, and the next key makes another one.
+    /// So one deletion may have removed its name several times (R149).
+    pub fn is_prefix(&self) -> bool {
+        self.is_dir() && self.attr.digest.is_some()
+    }
 }
 
 /// See the [module](self).
@@ -106,6 +113,13 @@ pub(super) fn is_out_of_reach(error: &Error) -> bool {
 /// such a directory before it has them, so nothing was removed in it or below it.
 fn is_refused_fill(error: &Error) -> bool {
     matches!(error.errno(), Errno::ENOSPC | Errno::EDQUOT) && error.reason() != pando_proto::Reason::NoSpace
+}
+
+/// Returns true for the name of a directory in which S3 gateways keep parts. They empty each part before its removal, so
+/// a restore would only bring back an upload that cannot be completed (R150).
+fn holds_uploads(name: &[u8]) -> bool {
+    let uid = name.strip_prefix(UPLOADS_PREFIX.as_bytes()).and_then(|rest| rest.strip_prefix(b"-"));
+    uid.is_some_and(|uid| !uid.is_empty() && uid.iter().all(u8::is_ascii_digit))
 }
 
 /// Returns the names of a path, which begins at the root.
@@ -170,7 +184,7 @@ impl Place {
         call!(client, dir, ReadTrash, request).map_err(|error| error.only_at(self.path.as_os_str().as_bytes()))
     }
 
-    /// Returns all entries, or only those with a name.
+    /// Returns all entries, or only those with a name. Ended uploads are found only by their name.
     pub async fn entries(&self, name: Option<&OsStr>) -> Result<Entries> {
         let name = Bytes::copy_from_slice(name.map_or(&[], OsStr::as_bytes));
         let mut entries = Entries::default();
@@ -179,7 +193,11 @@ impl Place {
             let page = self.read(ReadTrashRequest { name: name.clone(), after, ..ReadTrashRequest::default() }).await?;
             entries.complete_since = page.complete_since;
             for entry in page.entries {
-                entries.list.push(Entry::from_proto(entry)?);
+                let entry = Entry::from_proto(entry)?;
+                let is_hidden = name.is_empty() && entry.is_dir() && holds_uploads(&entry.key.name);
+                if !is_hidden {
+                    entries.list.push(entry);
+                }
             }
             after = page.next_after;
             if after.is_none() {
@@ -201,7 +219,7 @@ impl Place {
         let listing = async {
             let mut names = self.dir.read_dir_with(ReadDirOptions::default()).await?;
             while let Some(entry) = names.next_entry().await? {
-                if entry.kind() == crate::FileKind::Directory {
+                if entry.kind() == crate::FileKind::Directory && !holds_uploads(entry.name()) {
                     let dir = self.dir.child(entry.name(), entry.ino());
                     children.push(Self { dir, below: Vec::new(), path: self.path_of(entry.name()) });
                 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_cluster_map::LOW_SPACE_DIVISOR;
 use pando_proto::mds::Attr;
 use pando_proto::{Errno, SubtreeId};
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::content::{is_unfinished, is_unfinished_copy};
 use super::deletion::{Deletion, find_anchor};
 use super::living::LivingInode;
-use super::place::{Entry, Place, find_removals, names_of, nothing_kept};
+use super::place::{Entries, Entry, PARALLEL_PLACES, Place, find_removals, names_of, nothing_kept};
 use super::preview::{PlannedEntry, RestoreChoice};
 use super::restore::{DEFAULT_SINCE, RestoreOptions, Restored};
 use super::selection::{Chosen, Selection};
@@ -33,7 +33,7 @@ const FORBIDDEN: &str = "you may not read this: ask its owner or root to restore
 
 /// A directory that a restore creates or fills.
 pub(super) struct Folder {
-    /// The number of the folder that contains this one, and the name there. Only the first folder has neither.
+    /// The number of the folder that contains this one, and the name there. A folder at the top has neither.
     pub parent: Option<(usize, Bytes)>,
     /// The directory whose entries are restored.
     pub source: Place,
@@ -88,13 +88,27 @@ fn name_of(name: &OsStr) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
 }
 
+/// Returns the recent prefixes among the removals of a path, with their entries. The anchor is not among them.
+async fn earlier_prefixes(deletion: &Deletion, removals: &[(Place, Entry)]) -> Result<Vec<(Place, Entries)>> {
+    let mut places = Vec::new();
+    for (place, entry) in removals.iter().filter(|(_, entry)| entry.is_prefix() && !entry.is_forbidden) {
+        if entry.key.removed_at >= deletion.start() && entry.key != deletion.anchors[0].key {
+            places.push(place.enter(entry));
+        }
+    }
+    let read = async |place: Place| place.entries(None).await.map(|entries| (place, entries));
+    stream::iter(places).map(read).buffered(PARALLEL_PLACES).try_collect().await
+}
+
 impl<'a> Plan<'a> {
     /// Plans the restore of the last removal of a path, or of the last ones below it if these are later.
     pub async fn make(client: &'a Client, path: &Path, options: &'a RestoreOptions) -> Result<Self> {
         let names = names_of(path)?;
         client.map().trash.ok_or_else(|| nothing_kept(client, path))?;
         let is_chosen = |(_, entry): &(Place, Entry)| options.ino.is_none_or(|ino| ino == entry.key.ino);
-        let removal = find_removals(client, &names).await?.into_iter().rfind(is_chosen);
+        let mut removals = find_removals(client, &names).await?;
+        removals.retain(is_chosen);
+        let removal = removals.last().cloned();
         let living = Place::living(client, &names).await?.filter(|_| options.ino.is_none());
         let mut below = match living.clone() {
             Some(living) => living.walk().await?,
@@ -126,8 +140,12 @@ impl<'a> Plan<'a> {
                 let deletion = deletion_of(anchor);
                 let start = deletion.start();
                 plan.outcome.of_others = of_others.iter().filter(|removed_at| **removed_at >= start).count() as u64;
+                let prefixes = earlier_prefixes(&deletion, &removals).await?;
+                let places = Vec::from_iter(prefixes.iter().map(|(place, _)| place.clone()));
+                below.extend(prefixes);
                 let mut selection = Selection::make(deletion, below).await?;
-                plan.add_living_tree(living, std::mem::take(&mut selection.living)).await?;
+                let top = plan.add_living_tree(living, std::mem::take(&mut selection.living)).await?;
+                plan.add_sources(top, places);
                 (start, selection)
             }
             (None, Some((place, entry))) => {
@@ -136,6 +154,8 @@ impl<'a> Plan<'a> {
                 plan.add_removal(place, entry).await?;
                 let mut tops = Vec::new();
                 if let Some(content) = content {
+                    tops = earlier_prefixes(&deletion, &removals).await?;
+                    plan.add_sources(plan.folders.len() - 1, tops.iter().map(|(place, _)| place.clone()).collect());
                     let entries = content.entries(None).await?;
                     tops.push((content, entries));
                 }
@@ -148,6 +168,7 @@ impl<'a> Plan<'a> {
             }
         };
         plan.add_removed_trees(selection, start);
+        plan.keep_last_file_of_each_path();
         if options.to.is_some() {
             plan.copy_linked_files().await?;
         }
@@ -219,8 +240,17 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Adds the entries of living directories, and the directories that lead to them.
-    async fn add_living_tree(&mut self, top: Place, below: Vec<(Place, Chosen)>) -> Result<()> {
+    /// Adds removed directories whose entries go to the same place as those of a folder.
+    fn add_sources(&mut self, folder: usize, sources: Vec<Place>) {
+        for source in sources {
+            let Folder { parent, attr, destination, .. } = &self.folders[folder];
+            let destination = destination.clone();
+            self.folders.push(Folder { destination, ..Folder::new(parent.clone(), source, *attr, false) });
+        }
+    }
+
+    /// Adds the entries of living directories, and the directories that lead to them. Returns the folder of `top`.
+    async fn add_living_tree(&mut self, top: Place, below: Vec<(Place, Chosen)>) -> Result<usize> {
         match self.begin_elsewhere(&top).await? {
             Some(name) => self.add_living_folder(0, name, top.clone(), false).await?,
             None => self.begin_at(top.clone()),
@@ -243,7 +273,7 @@ impl<'a> Plan<'a> {
             }
             chosen.into_iter().for_each(|entry| self.add_entry(at, entry.key.name.clone(), entry));
         }
-        Ok(())
+        Ok(numbers[&top.path])
     }
 
     async fn add_living_folder(&mut self, parent: usize, name: Bytes, source: Place, may_exist: bool) -> Result<()> {
@@ -274,6 +304,26 @@ impl<'a> Plan<'a> {
                 chosen.entries.into_iter().for_each(|entry| self.add_entry(at, entry.key.name.clone(), entry));
             }
             at += 1;
+        }
+    }
+
+    /// Several folders can have one path. If they have files of the same name, the last removal comes back.
+    fn keep_last_file_of_each_path(&mut self) {
+        let mut by_path = BTreeMap::<PathBuf, Vec<usize>>::new();
+        for (at, folder) in self.folders.iter().enumerate().filter(|(_, folder)| !folder.files.is_empty()) {
+            by_path.entry(folder.source.path.clone()).or_default().push(at);
+        }
+        for twins in by_path.into_values().filter(|twins| twins.len() > 1) {
+            let mut last = BTreeMap::<Bytes, ((i64, i64), usize)>::new();
+            for &at in &twins {
+                for (name, entry) in &self.folders[at].files {
+                    let known = last.entry(name.clone()).or_insert((entry.order(), at));
+                    *known = (entry.order(), at).max(*known);
+                }
+            }
+            for at in twins {
+                self.folders[at].files.retain(|(name, _)| last[name].1 == at);
+            }
         }
     }
 

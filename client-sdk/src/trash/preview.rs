@@ -109,8 +109,10 @@ impl RestorePlan<'_> {
     pub fn expected(&self) -> Restored {
         let mut expected = self.0.outcome;
         let mut copied = BTreeSet::new();
+        let mut created = BTreeSet::new();
         for folder in self.0.folders.iter().filter(|folder| !folder.is_skipped) {
-            expected.directories += u64::from(folder.destination.is_none());
+            // Several removed directories may come back as one.
+            expected.directories += u64::from(folder.destination.is_none() && created.insert(&folder.source.path));
             expected.files += folder.files.len() as u64;
             for (_, entry) in folder.files.iter().filter(|(_, entry)| !entry.is_linked && copied.insert(entry.key.ino))
             {

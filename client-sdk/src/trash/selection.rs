@@ -58,6 +58,15 @@ fn decisive<'a>((entries, verdicts): (&'a [Entry], &[Verdict])) -> Option<(&'a E
     judged.max_by_key(|(entry, verdict)| (verdict.is_chosen(), *verdict != Verdict::Replaced, entry.order()))
 }
 
+/// Returns the removals of a name that count: the decisive one, and each further prefix that the deletion has removed.
+fn counted<'a>(of_name: (&'a [Entry], &'a [Verdict])) -> impl Iterator<Item = (&'a Entry, Verdict)> {
+    let last = decisive(of_name);
+    let is_further = move |(entry, verdict): &(&Entry, Verdict)| {
+        entry.is_prefix() && verdict.is_chosen() && last.is_some_and(|(last, _)| last.key != entry.key)
+    };
+    last.into_iter().chain(of_name.0.iter().zip(of_name.1.iter().copied()).filter(is_further))
+}
+
 impl Tree {
     fn directories(&self) -> Vec<Directory<'_>> {
         let removals = self.dirs.iter().map(|(place, entries)| (place.below.last().map(|it| &**it), &entries.list));
@@ -72,7 +81,7 @@ impl Tree {
     fn unread(&self, verdicts: &[Vec<Verdict>]) -> Vec<Place> {
         let mut places = Vec::new();
         for ((place, entries), verdicts) in self.dirs.iter().zip(verdicts) {
-            for (entry, verdict) in by_name(&entries.list, verdicts).filter_map(decisive) {
+            for (entry, verdict) in by_name(&entries.list, verdicts).flat_map(counted) {
                 if verdict.is_chosen() && self.is_unread(place, entry) {
                     places.push(place.enter(entry));
                 }
@@ -111,7 +120,7 @@ impl Tree {
 }
 
 impl Selection {
-    /// Chooses among the entries of living directories, or of one removed directory, and of the removed ones below.
+    /// Chooses among the entries of living or removed directories, and of the removed ones below.
     pub async fn make(mut deletion: Deletion, tops: Vec<(Place, Entries)>) -> Result<Self> {
         let mut tree = Tree { tops: tops.len(), dirs: tops, removed: BTreeSet::new() };
         loop {
@@ -148,11 +157,11 @@ impl Selection {
         selection
     }
 
-    /// Chooses one removal of each name in a directory, or notes why the name is left out.
+    /// Chooses the removals of each name in a directory, or notes why the name is left out.
     fn choose(&mut self, place: &Place, entries: &Entries, verdicts: &[Verdict], start: i64) -> Chosen {
         let mut chosen = Chosen { complete_since: entries.complete_since, ..Chosen::default() };
         let mut first: Option<(i64, i64)> = None;
-        for (entry, verdict) in by_name(&entries.list, verdicts).filter_map(decisive) {
+        for (entry, verdict) in by_name(&entries.list, verdicts).flat_map(counted) {
             if verdict.is_chosen() {
                 let times = (entry.key.removed_at, entry.dir_mtime);
                 first = Some(first.map_or(times, |first| first.min(times)));

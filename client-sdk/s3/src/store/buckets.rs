@@ -6,10 +6,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use pando_client::{Client, Condition, Errno, FileKind, PutOptions};
+use pando_client::{Client, Condition, Errno, FileKind, PutOptions, UPLOADS_PREFIX};
 use pando_proto::mds::Attr;
 
-use super::names::UPLOADS_PREFIX;
 use super::{BUCKET_NAME_RULE, Bucket, Query, Store, is_bucket_name, is_directory_object};
 use crate::error::{Code, Error, Result, if_present};
 

@@ -1,5 +1,6 @@
 //! The rules for keys and for the names of buckets. They keep each path inside its bucket.
 
+use pando_client::UPLOADS_PREFIX;
 use pando_proto::MAX_NAME_BYTES;
 use pando_proto::snapshots::DIRECTORY as SNAPSHOTS;
 
@@ -8,8 +9,6 @@ use crate::error::{Code, Result};
 pub(crate) const BUCKET_NAME_RULE: &str =
     "the name of a bucket has 3 to 63 lower-case letters, digits, dots and hyphens";
 pub(super) const MAX_KEY_BYTES: usize = 1024;
-/// The start of the name of each user's directory for uploads.
-pub(super) const UPLOADS_PREFIX: &str = ".pando-s3";
 const TEMPORARY_PREFIX: &str = ".pando-put-";
 
 /// A checked key. One that ends with a slash stands for a directory.

@@ -6,12 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use pando_client::{Condition, Digest, Dir, Errno};
+use pando_client::{Condition, Digest, Dir, Errno, UPLOADS_PREFIX};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::{Attr, DirEntry, FileKind, ReaddirRequest, SetAttrRequest};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-use super::names::UPLOADS_PREFIX;
 use super::{Bucket, Content, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query, moment_before, next_after, now};
 use crate::error::{Code, Error, Result, if_present};
 use crate::headers::{Headers, XATTR};
