@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use futures_util::future::try_join_all;
 use pando_proto::acl;
-use pando_proto::mds::FileKind;
+use pando_proto::mds::{Digest, FileKind};
 
 use crate::entry::{Entry, permissions};
 use crate::error::Result;
@@ -87,13 +87,15 @@ impl Row {
 /// Returns true if the attributes are those between two of the requests that set them.
 fn is_on_the_way(base: Option<&Entry>, present: &Entry, wanted: &Entry) -> bool {
     let base = base.filter(|base| base.is_inode_of(present));
-    if base.into_iter().chain([wanted]).all(|end| present.lacks_mark_of(end)) && !present.name().is_empty() {
+    let ends = || base.into_iter().chain([wanted]);
+    // The first of these requests ends the mark of an implicit directory, and the last one sets it again (R149).
+    let is_between_marks = present.attr.digest.is_none() && ends().any(|end| end.attr.digest == Some(Digest::IMPLICIT));
+    if !is_between_marks && ends().all(|end| present.lacks_mark_of(end)) && !present.name().is_empty() {
         return false;
     }
     if base.is_some_and(|base| base.has_permissions_of(wanted)) {
         return present.has_permissions_of(wanted);
     }
-    let ends = || base.into_iter().chain([wanted]);
     // A mode comes before its ACL, and so is narrowed for a moment (R101).
     let is_narrowed = permissions(&present.attr) == [wanted.attr.mode, wanted.attr.uid, wanted.attr.gid];
     let is_new = base.is_none() && (is_unfinished(&present.attr) || present.attr.kind() == FileKind::Symlink);

@@ -247,6 +247,20 @@ async fn r147_an_implicit_directory_stays_so_although_the_round_sets_its_attribu
     }
 }
 
+#[tokio::test]
+async fn r147_a_round_goes_on_between_the_mode_and_the_mark_of_a_directory() {
+    let (a, b) = mirrored("").await;
+    let implicit = pando_client::Digest::IMPLICIT;
+    a.make("1/2/3/4/5/6/7/8/ 1/f 1/2/3/4/5/6/7/8/f").await;
+    a.put_dir("/d/1", &pando_client::PutOptions::default().digest(implicit)).await.unwrap();
+    a.interrupt(&b, 1).await;
+    // This is the first request with which the round sets the attributes.
+    let wanted = *a.metadata("/d/1").await.unwrap().as_proto();
+    b.set_permissions("/d/1", wanted.mode).await.unwrap();
+    a.mirror_with(&b, Options::default()).await;
+    assert_eq!(b.metadata("/d/1").await.unwrap().digest(), Some(implicit));
+}
+
 /// The round stops after each number of its steps. A rewrite then meets the old file or the new one.
 #[tokio::test]
 #[ignore = "slow: .ci/run runs it"]
