@@ -89,6 +89,21 @@ def test_a_restore_finds_the_keys_of_a_prefix_that_has_come_and_gone(cluster, bu
     assert restored == dict(steps)
 
 
+def test_a_restore_gives_each_path_its_last_kind_and_its_last_mode(cluster, bucket):
+    cluster.pando("trash", "on", bucket.path)
+    for key in ["a/x", "a", "b", "b/x", "d/a/x", "d/a", *["d/lock"] * 30]:
+        bucket.put(key)
+        bucket.delete_object(Key=key)
+    bucket.put("d/secret")
+    (bucket.dir / "d").chmod(0o700)
+    for key in ["d/secret", "d/"]:
+        bucket.delete_object(Key=key)
+    cluster.pando("quota", "set", bucket.path, "--files=15")
+    assert "no part of this deletion" in cluster.pando("trash", "restore", bucket.path)
+    assert bucket.listed() == ["a", "b/x", "d/a", "d/lock", "d/secret"]
+    assert (bucket.dir / "d").stat().st_mode & 0o777 == 0o700
+
+
 def test_a_restore_brings_no_ended_upload_back(cluster, bucket):
     cluster.pando("trash", "on", bucket.path)
     bucket.put("f")

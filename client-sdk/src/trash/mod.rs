@@ -8,6 +8,7 @@
 //! | `deletion` | the rules that tell the entries of one deletion from others |
 //! | `selection` | the entries that a restore brings back |
 //! | `plan` | their new places, and the checks of a restore |
+//! | `twins` | the directories of a plan that have one path |
 //! | `preview` | the plan as its caller sees it |
 //! | `restore` | the copy of these entries |
 //! | `content` | the copy of one file |
@@ -22,6 +23,7 @@ mod plan;
 mod preview;
 mod restore;
 mod selection;
+mod twins;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};

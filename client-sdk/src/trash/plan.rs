@@ -20,6 +20,7 @@ use super::place::{Entries, Entry, PARALLEL_PLACES, Place, find_removals, names_
 use super::preview::{PlannedEntry, RestoreChoice};
 use super::restore::{DEFAULT_SINCE, RestoreOptions, Restored};
 use super::selection::{Chosen, Selection};
+use super::twins;
 use crate::{Client, Dir, Error, QuotaUsage, Result};
 
 /// Names that are looked up at the same time.
@@ -47,6 +48,8 @@ pub(super) struct Folder {
     pub is_skipped: bool,
     /// An interrupted restore has created the directory, and has not given it its attributes.
     pub is_unfinished: bool,
+    /// The number of an earlier folder with the same path. That one stands for the directory, and this one only adds files.
+    pub twin_of: Option<usize>,
     /// The entries that are no directories, each with its new name.
     pub files: Vec<(Bytes, Entry)>,
 }
@@ -61,8 +64,14 @@ impl Folder {
             destination: None,
             is_skipped: false,
             is_unfinished: false,
+            twin_of: None,
             files: Vec::new(),
         }
+    }
+
+    /// Returns true if the restore has to create the directory of this folder.
+    pub fn is_missing(&self) -> bool {
+        self.destination.is_none() && self.twin_of.is_none()
     }
 }
 
@@ -86,6 +95,16 @@ fn refusal(errno: Errno, text: &str, path: &Path) -> Error {
 
 fn name_of(name: &OsStr) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
+}
+
+/// Drops the entries of other users, unless the user is root. Returns the times of their removals.
+fn remove_others(dirs: &mut [(Place, Entries)], own_uid: u32) -> Vec<i64> {
+    let mut times = Vec::new();
+    for (_, entries) in dirs {
+        let others = entries.list.extract_if(.., |entry| own_uid != 0 && entry.attr.uid != own_uid);
+        times.extend(others.map(|entry| entry.key.removed_at));
+    }
+    times
 }
 
 /// Returns the recent prefixes among the removals of a path, with their entries. The anchor is not among them.
@@ -116,11 +135,7 @@ impl<'a> Plan<'a> {
         };
         // In a shared directory, a user means only his own files.
         let own_uid = client.caller().map_or(0, |caller| caller.uid);
-        let mut of_others = Vec::new();
-        for (_, entries) in below.iter_mut().filter(|_| own_uid != 0) {
-            let others = entries.list.extract_if(.., |entry| entry.attr.uid != own_uid);
-            of_others.extend(others.map(|entry| entry.key.removed_at));
-        }
+        let mut of_others = remove_others(&mut below, own_uid);
         let since = i64::try_from(options.since.as_nanos()).unwrap_or(i64::MAX);
         let is_by_time = options.of_all_programs || options.since != DEFAULT_SINCE;
         let in_living = below.iter().flat_map(|(_, entries)| &entries.list);
@@ -139,8 +154,9 @@ impl<'a> Plan<'a> {
             (Some((living, anchor)), _) => {
                 let deletion = deletion_of(anchor);
                 let start = deletion.start();
+                let mut prefixes = earlier_prefixes(&deletion, &removals).await?;
+                of_others.extend(remove_others(&mut prefixes, own_uid));
                 plan.outcome.of_others = of_others.iter().filter(|removed_at| **removed_at >= start).count() as u64;
-                let prefixes = earlier_prefixes(&deletion, &removals).await?;
                 let places = Vec::from_iter(prefixes.iter().map(|(place, _)| place.clone()));
                 below.extend(prefixes);
                 let mut selection = Selection::make(deletion, below).await?;
@@ -168,7 +184,7 @@ impl<'a> Plan<'a> {
             }
         };
         plan.add_removed_trees(selection, start);
-        plan.keep_last_file_of_each_path();
+        plan.left_out.extend(twins::join(&mut plan.folders, options.to.is_some()));
         if options.to.is_some() {
             plan.copy_linked_files().await?;
         }
@@ -189,7 +205,7 @@ impl<'a> Plan<'a> {
         self.outcome.existing = count(RestoreChoice::Existing);
         self.outcome.may_be_incomplete |= count(RestoreChoice::TooDeep) > 0;
         for folder in self.folders.iter().filter(|folder| !folder.is_skipped) {
-            let own = folder.source.below.last().filter(|_| folder.destination.is_none()).map(|entry| &**entry);
+            let own = folder.source.below.last().filter(|_| folder.is_missing()).map(|entry| &**entry);
             let entries = folder.files.iter().map(|(_, entry)| entry).chain(own);
             self.outcome.uncertain += entries.filter(|entry| entry.is_uncertain).count() as u64;
         }
@@ -307,26 +323,6 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Several folders can have one path. If they have files of the same name, the last removal comes back.
-    fn keep_last_file_of_each_path(&mut self) {
-        let mut by_path = BTreeMap::<PathBuf, Vec<usize>>::new();
-        for (at, folder) in self.folders.iter().enumerate().filter(|(_, folder)| !folder.files.is_empty()) {
-            by_path.entry(folder.source.path.clone()).or_default().push(at);
-        }
-        for twins in by_path.into_values().filter(|twins| twins.len() > 1) {
-            let mut last = BTreeMap::<Bytes, ((i64, i64), usize)>::new();
-            for &at in &twins {
-                for (name, entry) in &self.folders[at].files {
-                    let known = last.entry(name.clone()).or_insert((entry.order(), at));
-                    *known = (entry.order(), at).max(*known);
-                }
-            }
-            for at in twins {
-                self.folders[at].files.retain(|(name, _)| last[name].1 == at);
-            }
-        }
-    }
-
     /// Plans a copy of each file that still has a living name, instead of a link to it.
     async fn copy_linked_files(&mut self) -> Result<()> {
         for (at, folder) in self.folders.iter_mut().enumerate() {
@@ -362,8 +358,14 @@ impl<'a> Plan<'a> {
     async fn check_names(&mut self) -> Result<()> {
         let client = self.client;
         for at in 0..self.folders.len() {
-            if let Some((parent, name)) = self.folders[at].parent.clone() {
-                self.folders[at].is_skipped = self.folders[parent].is_skipped;
+            if let Some(first) = self.folders[at].twin_of {
+                self.folders[at].is_skipped = self.folders[first].is_skipped;
+                self.folders[at].destination = self.folders[first].destination.clone();
+            } else if let Some((parent, name)) = self.folders[at].parent.clone() {
+                self.folders[at].is_skipped |= self.folders[parent].is_skipped;
+                if self.folders[at].is_skipped {
+                    continue;
+                }
                 let Some(dir) = self.folders[parent].destination.clone() else { continue };
                 match dir.open_dir(OsStr::from_bytes(&name)).await {
                     Ok(found) if self.folders[at].may_exist || self.options.merges => {
@@ -419,7 +421,7 @@ impl<'a> Plan<'a> {
             subtrees.push(subtree);
             let Some(subtree) = subtree.filter(|_| !folder.is_skipped) else { continue };
             let [bytes, inodes] = growth.entry(subtree).or_default();
-            *inodes += u64::from(folder.destination.is_none());
+            *inodes += u64::from(folder.is_missing());
             for (_, entry) in folder.files.iter().filter(|(_, entry)| !entry.is_linked && seen.insert(entry.key.ino)) {
                 *bytes = bytes.saturating_add(entry.attr.size);
                 *inodes += 1;

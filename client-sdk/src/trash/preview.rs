@@ -96,7 +96,7 @@ impl RestorePlan<'_> {
     pub fn entries(&self) -> impl Iterator<Item = PlannedEntry> {
         let restored = self.0.folders.iter().filter(|folder| !folder.is_skipped).flat_map(|folder| {
             let source = &folder.source;
-            let own = source.below.last().filter(|_| folder.destination.is_none());
+            let own = source.below.last().filter(|_| folder.is_missing());
             let own = own.map(|entry| PlannedEntry::restored(source.path.clone(), entry));
             let files =
                 folder.files.iter().map(|(_, entry)| PlannedEntry::restored(source.path_of(&entry.key.name), entry));
@@ -109,10 +109,8 @@ impl RestorePlan<'_> {
     pub fn expected(&self) -> Restored {
         let mut expected = self.0.outcome;
         let mut copied = BTreeSet::new();
-        let mut created = BTreeSet::new();
         for folder in self.0.folders.iter().filter(|folder| !folder.is_skipped) {
-            // Several removed directories may come back as one.
-            expected.directories += u64::from(folder.destination.is_none() && created.insert(&folder.source.path));
+            expected.directories += u64::from(folder.is_missing());
             expected.files += folder.files.len() as u64;
             for (_, entry) in folder.files.iter().filter(|(_, entry)| !entry.is_linked && copied.insert(entry.key.ino))
             {

@@ -150,7 +150,7 @@ pub(super) async fn run(plan: Plan<'_>, on_file: &(dyn Fn(u64) + Send + Sync)) -
 impl Restore<'_> {
     /// Creates the missing directories level by level, and adds their numbers to `created`.
     async fn create_directories(&self, folders: &mut [Folder], created: &mut Vec<Vec<usize>>) -> Result<()> {
-        let mut missing: Vec<usize> = (0..folders.len()).filter(|at| folders[*at].destination.is_none()).collect();
+        let mut missing: Vec<usize> = (0..folders.len()).filter(|at| folders[*at].is_missing()).collect();
         missing.retain(|at| !folders[*at].is_skipped);
         loop {
             let place_of = |at: &usize| {
@@ -221,7 +221,7 @@ impl Restore<'_> {
         let mut living = Vec::new();
         let mut links = Vec::new();
         for folder in folders {
-            let Some(dir) = &folder.destination else { continue };
+            let Some(dir) = &folder.twin_of.map_or(folder, |first| &folders[first]).destination else { continue };
             let files = folder.files.iter().map(|(name, entry)| (dir.checked().join(name), entry));
             let (firsts, others): (Vec<_>, Vec<_>) =
                 files.partition(|(_, entry)| !entry.is_linked && seen.insert(entry.key.ino));
