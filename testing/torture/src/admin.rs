@@ -25,14 +25,17 @@ impl Admin {
 
     /// Removes all snapshots of a directory. Those of jobs may end by themselves meanwhile.
     pub fn remove_snapshots(&self, dir: &str) -> anyhow::Result<()> {
-        let snapshots = self.output(&["--json", "snapshot", "ls", dir])?;
-        for snapshot in serde_json::Deserializer::from_slice(&snapshots).into_iter::<Value>() {
-            let snapshot = snapshot?;
+        for snapshot in self.json_lines(&["snapshot", "ls", dir])? {
             let Some(name) = snapshot["name"].as_str() else { continue };
             self.run(&["snapshot", "rm", dir, name])
                 .or_else(|error| snapshot["expires_ns"].as_i64().map(drop).ok_or(error))?;
         }
         Ok(())
+    }
+
+    pub fn json_lines(&self, args: &[&str]) -> anyhow::Result<Vec<Value>> {
+        let lines = self.output(&[&["--json"], args].concat())?;
+        Ok(serde_json::Deserializer::from_slice(&lines).into_iter().collect::<Result<_, _>>()?)
     }
 
     pub fn json(&self, args: &[&str]) -> anyhow::Result<Value> {

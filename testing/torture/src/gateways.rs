@@ -4,6 +4,7 @@
 //! curl. A call may fail during a fault, but no answer may be wrong. After each fault a gateway is killed, and then each
 //! key has to be right through a gateway and through a mount.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -178,11 +179,13 @@ fn work(client: &Weak<Mutex<Client>>) {
 
 /// See the [module](self).
 pub struct Gateways {
-    pando: PathBuf,
+    admin: Admin,
     keys: PathBuf,
     running: [Option<Program>; 2],
     clients: Vec<Arc<Mutex<Client>>>,
     checks: usize,
+    /// The sessions that the gateways had at the last kill.
+    earlier_sessions: BTreeSet<u64>,
 }
 
 impl Gateways {
@@ -196,7 +199,14 @@ impl Gateways {
             ["s3", "key", "add", "torture"].into_iter().chain(flags.iter().map(String::as_str)),
         ))?;
         let user = ["access_key", "secret_key"].map(|field| key[field].as_str().unwrap_or_default()).join(":");
-        let mut gateways = Self { pando: admin.0, keys, running: [None, None], clients: Vec::new(), checks: 0 };
+        let mut gateways = Self {
+            admin,
+            keys,
+            running: [None, None],
+            clients: Vec::new(),
+            checks: 0,
+            earlier_sessions: BTreeSet::new(),
+        };
         (0..ADDRESSES.len()).try_for_each(|number| gateways.restart(number, cluster))?;
         for number in 0..CLIENTS {
             let body = dir.join(format!("s3-body-{number}"));
@@ -219,7 +229,8 @@ impl Gateways {
 
     fn restart(&mut self, number: usize, cluster: &Cluster) -> anyhow::Result<()> {
         self.running[number] = None;
-        let mut command = admin_command(&self.pando);
+        self.earlier_sessions = self.sessions()?;
+        let mut command = admin_command(&self.admin.0);
         command.args(["s3", "serve", ROOT, "--listen", ADDRESSES[number], "--keys"]).arg(&self.keys);
         let program = Program::start(command.stderr(cluster.open_log(&format!("gateway-{number}"))?))?;
         program
@@ -227,6 +238,26 @@ impl Gateways {
             .wait_for_line(START, |line| line.contains(ADDRESSES[number]).then_some(()))
             .context("a gateway does not start")?;
         self.running[number] = Some(program);
+        Ok(())
+    }
+
+    fn sessions(&self) -> anyhow::Result<BTreeSet<u64>> {
+        let mut sessions = self.admin.json_lines(&["session", "ls"])?;
+        sessions.retain(|session| session["description"].as_str().is_some_and(|text| text.starts_with("pando s3")));
+        ensure!(self.checks == 0 || !sessions.is_empty(), "`pando session ls` shows no gateway");
+        Ok(sessions.iter().filter_map(|session| session["id"].as_u64()).collect())
+    }
+
+    /// Waits until the cluster has recovered from the last kill: only the gateway that has survived keeps its session.
+    ///
+    /// A restarted rank does not know that the connection was closed. It would take the dead gateway for an unreachable
+    /// one, and renames between subtrees would wait for the whole timeout of that session (R19).
+    pub fn wait_for_recovery(&self) -> anyhow::Result<()> {
+        let began = Instant::now();
+        while self.sessions()?.intersection(&self.earlier_sessions).count() >= ADDRESSES.len() {
+            ensure!(began.elapsed() < TIMEOUT, "the session of a killed gateway stays");
+            std::thread::sleep(PAUSE);
+        }
         Ok(())
     }
 

@@ -211,10 +211,12 @@ impl<'a> Run<'a> {
             }
             self.use_all_features("a promotion or a rollback", AllFeatures::attempt)?;
             self.cause_fault(planned.fault, planned.duration.min(end - start))?;
+            self.check_gateways()?;
             self.use_teams("trash and quota", |teams| teams.check(fills_disk))?;
             self.use_snapshots("a snapshot and its clone", Snapshots::check)?;
             self.use_all_features("clones, backup and fsck", AllFeatures::check)?;
-            self.check_gateways()?;
+            let recovery = self.gateways.as_ref().map_or(Ok(()), Gateways::wait_for_recovery);
+            recovery.map_err(|error| self.fail("recovery from a killed gateway", "success", format!("{error:#}")))?;
         }
         self.wait_until(|run| run.shared.now() >= end)
     }
