@@ -5,6 +5,7 @@ import http.client
 import json
 import os
 import re
+import ssl
 import subprocess
 import time
 from contextlib import contextmanager
@@ -23,6 +24,7 @@ PANDO = os.environ["PANDO"]
 ROUNDS = int(os.environ["PANDO_S3_ROUNDS"])
 MON = "127.0.0.1:7300"
 DAEMONS = ["mon.1", "osd.1", "mds.0", "mds.1", "mds.2"]
+RANK_METRICS = ["127.0.0.1:7310", "127.0.0.1:7311", "127.0.0.1:7312"]
 MIB = 1 << 20
 TIMEOUT = 120
 
@@ -86,11 +88,18 @@ class Cluster:
     def start_daemon(self, name, *flags):
         kind, number = name.split(".")
         flags += ("--listen", MON) if kind == "mon" else ("--mons", MON, "--listen=127.0.0.1:0")
-        flags += ("--rank", number) if kind == "mds" else ("--data-dir", name)
+        flags += ("--rank", number, "--http", RANK_METRICS[int(number)]) if kind == "mds" else ("--data-dir", name)
         return self.start(name, PANDO, "daemon", kind, "--credential", f"{name}.pem", *flags)
 
     def pando(self, *words):
         return run(PANDO, "--timeout=60s", *self.admin, *words, cwd=self.dir)
+
+    def rank_metric(self, name):
+        context = ssl.create_default_context(cafile=self.dir / "admin.root.pem")
+        context.check_hostname = False
+        context.load_cert_chain(self.dir / "admin.root.pem")
+        pages = (urlopen(f"https://{address}/metrics", timeout=TIMEOUT, context=context) for address in RANK_METRICS)
+        return sum(total(page.read().decode(), f"pando_mds_{name}") for page in pages)
 
     def add_key(self, name, *rights, user="0:0"):
         self.pando("user", "add", name, "--dir=.", *rights)

@@ -2,11 +2,10 @@
 
 import os
 import signal
-from select import select
 
 import pytest
 
-from rig import MIB, etag_of, outcome, refused, wait_for
+from rig import MIB, etag_of, refused, wait_for
 
 SIZES = [100, 100_000, 5 * MIB]
 
@@ -48,74 +47,6 @@ def test_a_trash_a_snapshot_a_clone_and_a_rename_keep_an_object(cluster, bucket,
         assert (bucket.get(key), bucket.etag(key)) == (data, etag)
         assert bucket.get(key, Range="bytes=-9") == data[-9:]
     assert "d/f" in cluster.pando("trash", "ls", bucket.path)
-
-
-@pytest.mark.parametrize("restored", ["", "/d"])
-def test_a_restore_undoes_the_deletes_of_all_gateways_and_nothing_else(cluster, second, bucket, restored):
-    cluster.pando("trash", "on", bucket.path)
-    other = bucket.through(second.client())
-    contents = {"d/a/f": b"new", "d/b": b"b", "d/empty/": b"", "d/last": b"last"}
-    bucket.put("d/a/f", b"old")
-    for key, body in contents.items():
-        bucket.put(key, body)
-    for door, key in zip([other, bucket] * 2, contents):
-        door.delete_object(Key=key)
-    # The work in the bucket goes on: an overwrite, and an upload whose part the gateway removes.
-    bucket.put("busy")
-    upload = {"Key": "busy", "UploadId": bucket.create_multipart_upload(Key="busy")["UploadId"]}
-    part = {"PartNumber": 1, "ETag": bucket.upload_part(PartNumber=1, Body=b"busy", **upload)["ETag"]}
-    bucket.complete_multipart_upload(MultipartUpload={"Parts": [part]}, **upload)
-
-    cluster.pando("trash", "restore", bucket.path + restored)
-    assert {key: bucket.get(key) for key in bucket.listed()} == contents | {"busy": b"busy"}
-    # The directories go with their keys again.
-    bucket.delete_objects(Delete={"Objects": [{"Key": key} for key in contents]})
-    assert os.listdir(bucket.dir) == ["busy"]
-
-
-@pytest.mark.parametrize("is_alive", [False, True])
-@pytest.mark.parametrize("words", ["", "/d", "/d --since=1h", "/d --to={}/copy"])
-def test_a_restore_finds_the_keys_of_a_prefix_that_has_come_and_gone(cluster, bucket, words, is_alive):
-    cluster.pando("trash", "on", bucket.path)
-    steps = [("d/a/f", b"old"), ("d/a/g", b"g"), ("d/a/f", b"new"), ("d/lock", b"")]
-    for number, (key, body) in enumerate(steps):
-        if is_alive and number == len(steps) - 1:
-            bucket.put("d/kept")
-        bucket.put(key, body)
-        bucket.delete_object(Key=key)
-    cluster.pando("trash", "restore", "--merge", *(bucket.path + words.format(bucket.path)).split())
-    top = "copy" if "--to" in words else "d"
-    restored = {key.replace(top, "d", 1): bucket.get(key) for key in bucket.listed(Prefix=top) if key != "d/kept"}
-    assert restored == dict(steps)
-
-
-def test_a_restore_gives_each_path_its_last_kind_and_its_last_mode(cluster, bucket):
-    cluster.pando("trash", "on", bucket.path)
-    for key in ["a/x", "a", "b", "b/x", "d/a/x", "d/a", *["d/lock"] * 30]:
-        bucket.put(key)
-        bucket.delete_object(Key=key)
-    bucket.put("d/secret")
-    (bucket.dir / "d").chmod(0o700)
-    for key in ["d/secret", "d/"]:
-        bucket.delete_object(Key=key)
-    cluster.pando("quota", "set", bucket.path, "--files=15")
-    assert "no part of this deletion" in cluster.pando("trash", "restore", bucket.path)
-    assert bucket.listed() == ["a", "b/x", "d/a", "d/lock", "d/secret"]
-    assert (bucket.dir / "d").stat().st_mode & 0o777 == 0o700
-
-
-def test_a_restore_brings_no_ended_upload_back(cluster, bucket):
-    cluster.pando("trash", "on", bucket.path)
-    bucket.put("f")
-    bucket.delete_object(Key="f")
-    # The directory of the uploads goes after the first one, and stays after the second.
-    for open_uploads in [[], ["open"]]:
-        for key in open_uploads:
-            bucket.create_multipart_upload(Key=key)
-        bucket.abort_multipart_upload(Key="g", UploadId=bucket.create_multipart_upload(Key="g")["UploadId"])
-        cluster.pando("trash", "restore", "--since=1h", "--merge", bucket.path)
-        assert [it["Key"] for it in bucket.list_multipart_uploads().get("Uploads", [])] == open_uploads
-    assert bucket.listed() == ["f"] and ".pando-s3" not in cluster.pando("trash", "ls", bucket.path)
 
 
 @pytest.mark.parametrize("size", SIZES)
@@ -169,9 +100,9 @@ def test_a_put_waits_for_the_lease_of_a_frozen_mount(cluster, gateway, bucket):
         assert (bucket.dir / "f").read_bytes() == b"old"
         os.killpg(cluster.processes["mount"].pid, signal.SIGSTOP)
         try:
-            put = gateway.begin("PUT", f"/{bucket.name}/f", b"new")
-            is_held = not select([put.sock], [], [], 0.5)[0]
-            assert outcome(put) == b""
+            recalls = cluster.rank_metric("recalls_total")
+            assert gateway.call("PUT", f"/{bucket.name}/f", b"new") == b""
+            is_held = cluster.rank_metric("recalls_total") > recalls
         finally:
             os.killpg(cluster.processes["mount"].pid, signal.SIGCONT)
         wait_for(lambda: (bucket.dir / "f").read_bytes() == b"new")

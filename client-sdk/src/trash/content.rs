@@ -65,6 +65,13 @@ pub(super) async fn read_contents(place: &Place, entries: &[&Entry]) -> Result<V
     Ok(found)
 }
 
+/// Returns the extended attributes for the copy of a directory. The copy of a living one gets none.
+pub(super) async fn read_dir_xattrs(dir: &Place) -> Result<Vec<Xattr>> {
+    let Some((entry, above)) = dir.below.split_last() else { return Ok(Vec::new()) };
+    let place = Place { below: above.to_vec(), ..dir.clone() };
+    Ok(read_contents(&place, &[&**entry]).await?.into_iter().flat_map(|content| content.xattrs).collect())
+}
+
 /// A file in the trash whose data are in objects.
 struct SavedFile<'a> {
     place: &'a Place,

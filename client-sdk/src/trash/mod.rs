@@ -9,11 +9,13 @@
 //! | `selection` | the entries that a restore brings back |
 //! | `plan` | their new places, and the checks of a restore |
 //! | `twins` | the directories of a plan that have one path |
+//! | `audience` | the users who may look into such a directory |
 //! | `preview` | the plan as its caller sees it |
 //! | `restore` | the copy of these entries |
 //! | `content` | the copy of one file |
 //! | `living` | the source of a file that still has another name |
 
+mod audience;
 mod content;
 mod deletion;
 mod list;

@@ -150,6 +150,11 @@ impl Place {
         }
     }
 
+    /// Returns the present attributes of this living directory.
+    pub async fn living_attr(&self) -> Result<Attr> {
+        Ok(*self.dir.client().stat(self.dir.checked(), false).await?.as_proto())
+    }
+
     pub fn path_of(&self, name: &[u8]) -> PathBuf {
         self.path.join(OsStr::from_bytes(name))
     }

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use pando_cluster_map::LOW_SPACE_DIVISOR;
 use pando_proto::mds::Attr;
 use pando_proto::{Errno, SubtreeId};
@@ -16,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::content::{is_unfinished, is_unfinished_copy};
 use super::deletion::{Deletion, find_anchor};
 use super::living::LivingInode;
-use super::place::{Entries, Entry, PARALLEL_PLACES, Place, find_removals, names_of, nothing_kept};
+use super::place::{Entries, Entry, Place, find_removals, names_of, nothing_kept};
 use super::preview::{PlannedEntry, RestoreChoice};
 use super::restore::{DEFAULT_SINCE, RestoreOptions, Restored};
 use super::selection::{Chosen, Selection};
@@ -38,6 +39,10 @@ pub(super) struct Folder {
     pub parent: Option<(usize, Bytes)>,
     /// The directory whose entries are restored.
     pub source: Place,
+    /// The last removal of the directory, or of one of its twins.
+    pub removal: Option<Arc<Entry>>,
+    /// The directory or one of its twins lives.
+    pub is_alive: bool,
     /// The attributes for a new directory.
     pub attr: Attr,
     /// The directory only leads to the entries, so it may exist.
@@ -58,6 +63,8 @@ impl Folder {
     fn new(parent: Option<(usize, Bytes)>, source: Place, attr: Attr, may_exist: bool) -> Self {
         Self {
             parent,
+            removal: source.below.last().cloned(),
+            is_alive: source.below.is_empty(),
             source,
             attr,
             may_exist,
@@ -72,6 +79,11 @@ impl Folder {
     /// Returns true if the restore has to create the directory of this folder.
     pub fn is_missing(&self) -> bool {
         self.destination.is_none() && self.twin_of.is_none()
+    }
+
+    /// Returns the removal that the restore undoes when it creates the directory.
+    pub fn restored_removal(&self) -> Option<&Entry> {
+        self.removal.as_deref().filter(|_| self.is_missing())
     }
 }
 
@@ -89,7 +101,7 @@ pub(super) struct Plan<'a> {
     pub outcome: Restored,
 }
 
-fn refusal(errno: Errno, text: &str, path: &Path) -> Error {
+pub(super) fn refusal(errno: Errno, text: &str, path: &Path) -> Error {
     Error::with_message(errno, text).at(path.as_os_str().as_bytes())
 }
 
@@ -105,18 +117,6 @@ fn remove_others(dirs: &mut [(Place, Entries)], own_uid: u32) -> Vec<i64> {
         times.extend(others.map(|entry| entry.key.removed_at));
     }
     times
-}
-
-/// Returns the recent prefixes among the removals of a path, with their entries. The anchor is not among them.
-async fn earlier_prefixes(deletion: &Deletion, removals: &[(Place, Entry)]) -> Result<Vec<(Place, Entries)>> {
-    let mut places = Vec::new();
-    for (place, entry) in removals.iter().filter(|(_, entry)| entry.is_prefix() && !entry.is_forbidden) {
-        if entry.key.removed_at >= deletion.start() && entry.key != deletion.anchors[0].key {
-            places.push(place.enter(entry));
-        }
-    }
-    let read = async |place: Place| place.entries(None).await.map(|entries| (place, entries));
-    stream::iter(places).map(read).buffered(PARALLEL_PLACES).try_collect().await
 }
 
 impl<'a> Plan<'a> {
@@ -154,7 +154,7 @@ impl<'a> Plan<'a> {
             (Some((living, anchor)), _) => {
                 let deletion = deletion_of(anchor);
                 let start = deletion.start();
-                let mut prefixes = earlier_prefixes(&deletion, &removals).await?;
+                let mut prefixes = twins::find_earlier(&living, &deletion, &removals, &mut plan.left_out).await?;
                 of_others.extend(remove_others(&mut prefixes, own_uid));
                 plan.outcome.of_others = of_others.iter().filter(|removed_at| **removed_at >= start).count() as u64;
                 let places = Vec::from_iter(prefixes.iter().map(|(place, _)| place.clone()));
@@ -170,7 +170,7 @@ impl<'a> Plan<'a> {
                 plan.add_removal(place, entry).await?;
                 let mut tops = Vec::new();
                 if let Some(content) = content {
-                    tops = earlier_prefixes(&deletion, &removals).await?;
+                    tops = twins::find_earlier(&content, &deletion, &removals, &mut plan.left_out).await?;
                     plan.add_sources(plan.folders.len() - 1, tops.iter().map(|(place, _)| place.clone()).collect());
                     let entries = content.entries(None).await?;
                     tops.push((content, entries));
@@ -184,7 +184,7 @@ impl<'a> Plan<'a> {
             }
         };
         plan.add_removed_trees(selection, start);
-        plan.left_out.extend(twins::join(&mut plan.folders, options.to.is_some()));
+        plan.left_out.extend(twins::join(&mut plan.folders, options).await?);
         if options.to.is_some() {
             plan.copy_linked_files().await?;
         }
@@ -205,7 +205,7 @@ impl<'a> Plan<'a> {
         self.outcome.existing = count(RestoreChoice::Existing);
         self.outcome.may_be_incomplete |= count(RestoreChoice::TooDeep) > 0;
         for folder in self.folders.iter().filter(|folder| !folder.is_skipped) {
-            let own = folder.source.below.last().filter(|_| folder.is_missing()).map(|entry| &**entry);
+            let own = folder.restored_removal();
             let entries = folder.files.iter().map(|(_, entry)| entry).chain(own);
             self.outcome.uncertain += entries.filter(|entry| entry.is_uncertain).count() as u64;
         }
@@ -260,8 +260,9 @@ impl<'a> Plan<'a> {
     fn add_sources(&mut self, folder: usize, sources: Vec<Place>) {
         for source in sources {
             let Folder { parent, attr, destination, .. } = &self.folders[folder];
+            let attr = source.below.last().map_or(*attr, |removal| removal.attr);
             let destination = destination.clone();
-            self.folders.push(Folder { destination, ..Folder::new(parent.clone(), source, *attr, false) });
+            self.folders.push(Folder { destination, ..Folder::new(parent.clone(), source, attr, false) });
         }
     }
 
@@ -293,7 +294,7 @@ impl<'a> Plan<'a> {
     }
 
     async fn add_living_folder(&mut self, parent: usize, name: Bytes, source: Place, may_exist: bool) -> Result<()> {
-        let attr = *self.client.stat(source.dir.checked(), false).await?.as_proto();
+        let attr = source.living_attr().await?;
         self.folders.push(Folder::new(Some((parent, name)), source, attr, may_exist));
         Ok(())
     }
@@ -309,7 +310,7 @@ impl<'a> Plan<'a> {
 
     /// Adds the contents of the removed directories. `start` is the time from which all entries were wanted.
     fn add_removed_trees(&mut self, mut selection: Selection, start: i64) {
-        self.left_out = selection.left_out;
+        self.left_out.extend(selection.left_out);
         let mut at = 0;
         while let Some(folder) = self.folders.get_mut(at) {
             let removal = folder.source.below.last().filter(|_| !folder.may_exist);

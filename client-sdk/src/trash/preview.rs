@@ -96,7 +96,7 @@ impl RestorePlan<'_> {
     pub fn entries(&self) -> impl Iterator<Item = PlannedEntry> {
         let restored = self.0.folders.iter().filter(|folder| !folder.is_skipped).flat_map(|folder| {
             let source = &folder.source;
-            let own = source.below.last().filter(|_| folder.is_missing());
+            let own = folder.restored_removal();
             let own = own.map(|entry| PlannedEntry::restored(source.path.clone(), entry));
             let files =
                 folder.files.iter().map(|(_, entry)| PlannedEntry::restored(source.path_of(&entry.key.name), entry));

@@ -197,11 +197,7 @@ impl Restore<'_> {
 
     async fn finish_directory(&self, folders: &[Folder], at: usize) -> Result<()> {
         let Folder { source, attr, destination: Some(dir), .. } = &folders[at] else { return Ok(()) };
-        let mut xattrs = Vec::new();
-        if let Some((entry, above)) = source.below.split_last() {
-            let place = super::place::Place { below: above.to_vec(), ..source.clone() };
-            xattrs = read_contents(&place, &[&**entry]).await?.into_iter().flat_map(|content| content.xattrs).collect();
-        }
+        let xattrs = content::read_dir_xattrs(source).await?;
         let has_owner = content::set_attributes(self.client, dir.checked(), attr, &xattrs).await?;
         self.outcome.lock().changed_owners += u64::from(!has_owner);
         // The digest makes a directory an S3 key, or lets it go with its last key. The attributes would end it (R149).

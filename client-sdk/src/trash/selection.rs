@@ -58,13 +58,23 @@ fn decisive<'a>((entries, verdicts): (&'a [Entry], &[Verdict])) -> Option<(&'a E
     judged.max_by_key(|(entry, verdict)| (verdict.is_chosen(), *verdict != Verdict::Replaced, entry.order()))
 }
 
-/// Returns the removals of a name that count: the decisive one, and each further prefix that the deletion has removed.
-fn counted<'a>(of_name: (&'a [Entry], &'a [Verdict])) -> impl Iterator<Item = (&'a Entry, Verdict)> {
-    let last = decisive(of_name);
-    let is_further = move |(entry, verdict): &(&Entry, Verdict)| {
-        entry.is_prefix() && verdict.is_chosen() && last.is_some_and(|(last, _)| last.key != entry.key)
-    };
-    last.into_iter().chain(of_name.0.iter().zip(of_name.1.iter().copied()).filter(is_further))
+/// Returns the removals of a name that count. Most names have only the decisive one.
+///
+/// An S3 prefix comes and goes by itself. So each further directory with its name counts if the deletion has removed it.
+/// Of the others, the last one counts for the list of what is left out.
+fn counted<'a>((entries, verdicts): (&'a [Entry], &'a [Verdict])) -> impl Iterator<Item = (&'a Entry, Verdict)> {
+    let last = decisive((entries, verdicts));
+    let mut further = Vec::new();
+    if let Some((last, verdict)) = last
+        && verdict.is_chosen()
+        && entries.iter().any(Entry::is_prefix)
+    {
+        let judged = entries.iter().zip(verdicts.iter().copied());
+        let dirs = judged.filter(|(entry, _)| entry.is_dir() && entry.key != last.key);
+        further.extend(dirs.clone().filter(|(_, verdict)| verdict.is_chosen()));
+        further.extend(dirs.filter(|(_, verdict)| !verdict.is_chosen()).max_by_key(|(entry, _)| entry.order()));
+    }
+    last.into_iter().chain(further)
 }
 
 impl Tree {

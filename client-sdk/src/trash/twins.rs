@@ -1,27 +1,80 @@
 //! Folders of a plan that have the same path. An S3 prefix leaves one each time its last key is deleted (R116, R149).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pando_proto::Errno;
 
-use super::plan::Folder;
+use super::audience::{Audience, has_own_permissions, is_private};
+use super::deletion::Deletion;
+use super::place::{Entries, Entry, PARALLEL_PLACES, Place};
+use super::plan::{Folder, refusal};
 use super::preview::{PlannedEntry, RestoreChoice};
+use super::restore::RestoreOptions;
+use crate::Result;
+
+/// The mode of a directory whose twins were private to different users.
+const OWNER_ONLY_MODE: u32 = 0o700;
 
 /// The place of a removal in time.
 type Order = (i64, i64);
 
+/// Returns the earlier directories that join the `top` of a restore, with their entries. Only the path of an S3 prefix has any.
+///
+/// `removals` are those of this path, in the order of time. Of the other directories, `left_out` gets the last one for
+/// each reason.
+pub(super) async fn find_earlier(
+    top: &Place,
+    deletion: &Deletion,
+    removals: &[(Place, Entry)],
+    left_out: &mut Vec<PlannedEntry>,
+) -> Result<Vec<(Place, Entries)>> {
+    let anchor = &deletion.anchors[0];
+    let is_prefix = removals.iter().any(|(_, entry)| entry.is_prefix())
+        || !removals.is_empty() && top.below.is_empty() && top.living_attr().await?.digest.is_some();
+    if !is_prefix {
+        return Ok(Vec::new());
+    }
+    let mut places = Vec::new();
+    let mut reasons = Vec::new();
+    for (place, entry) in removals.iter().rev().filter(|(_, entry)| entry.is_dir() && entry.key != anchor.key) {
+        // The restore does not bring the directories above an earlier one back, so they would protect nothing.
+        let mut lost_parents = place.below.iter().filter(|above| top.below.iter().all(|own| own.key != above.key));
+        let is_of_deletion = entry.is_prefix() || deletion.is_by_time || entry.process() == anchor.process();
+        let reason = if entry.key.removed_at < deletion.start() {
+            RestoreChoice::Older
+        } else if entry.is_forbidden {
+            RestoreChoice::Forbidden
+        } else if !is_of_deletion || lost_parents.any(|above| is_private(&above.attr)) {
+            RestoreChoice::Separate
+        } else {
+            places.push(place.enter(entry));
+            continue;
+        };
+        if !reasons.contains(&reason) {
+            reasons.push(reason);
+            left_out.push(PlannedEntry::of(top.path.clone(), entry, reason));
+        }
+    }
+    let read = async |place: Place| place.entries(None).await.map(|entries| (place, entries));
+    stream::iter(places).map(read).buffered(PARALLEL_PLACES).try_collect().await
+}
+
 /// Makes one directory of all folders with the same path, in which each name has its last removal. Returns the names
 /// that stay in the trash because a later entry of another kind has their path.
-///
-/// With `is_elsewhere`, the first folder only holds the copy, and living directories are copied too.
-pub(super) fn join(folders: &mut [Folder], is_elsewhere: bool) -> Vec<PlannedEntry> {
+pub(super) async fn join(folders: &mut [Folder], options: &RestoreOptions) -> Result<Vec<PlannedEntry>> {
+    // In another place, the first folder only holds the copy, and living directories are copied too.
+    let is_elsewhere = options.to.is_some();
     let mut by_path = BTreeMap::<PathBuf, Vec<usize>>::new();
     for (at, folder) in folders.iter().enumerate().skip(usize::from(is_elsewhere)) {
         by_path.entry(folder.source.path.clone()).or_default().push(at);
     }
-    for twins in by_path.values().filter(|twins| twins.len() > 1) {
-        lead_by_first(folders, twins, is_elsewhere);
+    by_path.retain(|_, twins| twins.len() > 1);
+    for twins in by_path.values() {
+        let model = choose_attributes(folders, twins, options).await?;
+        lead_by_first(folders, twins, model);
         keep_last_files(folders, twins);
     }
 
@@ -35,20 +88,60 @@ pub(super) fn join(folders: &mut [Folder], is_elsewhere: bool) -> Vec<PlannedEnt
         }
         folders[at].parent = Some((parent, name));
     }
-    (0..folders.len()).flat_map(|at| settle_kinds(folders, at, &children)).collect()
+    Ok((0..folders.len()).flat_map(|at| settle_kinds(folders, at, &children, is_elsewhere)).collect())
 }
 
-/// Lets the first twin stand for the directory, with the attributes of the last one that had the path.
-fn lead_by_first(folders: &mut [Folder], twins: &[usize], is_elsewhere: bool) {
+/// Returns the twin whose attributes the directory gets. They let nobody in whom a private twin has kept out.
+///
+/// Errors: EEXIST if the entries of a private twin would go into a living directory that more users may read.
+async fn choose_attributes(folders: &mut [Folder], twins: &[usize], options: &RestoreOptions) -> Result<usize> {
     // A living directory in the old place keeps its attributes, unless an interrupted restore has made it.
-    let of_living = if is_elsewhere { (i64::MAX, 0) } else { (i64::MIN, 0) };
-    let order_of = |at: &&usize| folders[**at].source.below.last().map_or(of_living, |removal| removal.order());
+    let (staying, mut copied): (Vec<usize>, Vec<usize>) =
+        twins.iter().partition(|at| folders[**at].is_alive && options.to.is_none());
+    copied.sort_by_key(|at| {
+        let Folder { attr, is_alive, removal, .. } = &folders[*at];
+        (has_own_permissions(attr), *is_alive, removal.as_ref().map(|removal| removal.order()))
+    });
+    let last = copied.last().copied().unwrap_or(twins[0]);
+    let mut private = Vec::new();
+    for at in copied {
+        let Folder { source, attr, .. } = &folders[at];
+        if is_private(attr) {
+            private.push((at, Audience::of_copy(source, attr).await?));
+        }
+    }
+    let Some((last_private, _)) = private.last() else { return Ok(last) };
+    let limits: BTreeSet<&Audience> = private.iter().map(|(_, audience)| audience).collect();
+    let is_allowed = |audience: &Audience| limits.iter().all(|limit| audience.is_within(limit));
+
+    if let Some(living) = staying.first().map(|at| &folders[*at].source)
+        && !options.merges
+        && !is_allowed(&Audience::of_living(&living.living_attr().await?))
+    {
+        let text = "exists, and more users may read it than the deleted directory: restore `--to` another path, or \
+                    `--merge` into it";
+        return Err(refusal(Errno::EEXIST, text, &living.path));
+    }
+    if let Some((at, _)) = private.iter().rfind(|(_, audience)| is_allowed(audience)) {
+        return Ok(*at);
+    }
+    // Only the caller is known to have the right to read them all.
+    let Folder { source, attr, .. } = &mut folders[*last_private];
+    attr.uid = source.dir.client().caller().map_or(0, |caller| caller.uid);
+    attr.mode = OWNER_ONLY_MODE;
+    attr.mode_with_acl = None;
+    Ok(*last_private)
+}
+
+/// Lets the first twin stand for the directory, with the attributes of the twin `model`.
+fn lead_by_first(folders: &mut [Folder], twins: &[usize], model: usize) {
     let first = twins[0];
-    let last = *twins.iter().max_by_key(order_of).unwrap_or(&first);
-    if let Ok([first, last]) = folders.get_disjoint_mut([first, last]) {
-        std::mem::swap(&mut first.source, &mut last.source);
-        std::mem::swap(&mut first.attr, &mut last.attr);
-        std::mem::swap(&mut first.files, &mut last.files);
+    folders[first].removal = twins.iter().filter_map(|at| folders[*at].removal.clone()).max_by_key(|it| it.order());
+    folders[first].is_alive = twins.iter().any(|at| folders[*at].is_alive);
+    if let Ok([first, model]) = folders.get_disjoint_mut([first, model]) {
+        std::mem::swap(&mut first.source, &mut model.source);
+        std::mem::swap(&mut first.attr, &mut model.attr);
+        std::mem::swap(&mut first.files, &mut model.files);
     }
     for at in &twins[1..] {
         folders[*at].twin_of = Some(first);
@@ -69,14 +162,25 @@ fn keep_last_files(folders: &mut [Folder], twins: &[usize]) {
     }
 }
 
-/// Decides between each file of a folder and a removed directory of the same name. Returns the earlier ones.
-fn settle_kinds(folders: &mut [Folder], at: usize, children: &BTreeMap<(usize, Bytes), usize>) -> Vec<PlannedEntry> {
+/// Decides between each file of a folder and a directory of the same name. Returns the earlier ones.
+fn settle_kinds(
+    folders: &mut [Folder],
+    at: usize,
+    children: &BTreeMap<(usize, Bytes), usize>,
+    is_elsewhere: bool,
+) -> Vec<PlannedEntry> {
     let parent = folders[at].twin_of.unwrap_or(at);
     let mut left_out = Vec::new();
     let mut files = std::mem::take(&mut folders[at].files);
     files.retain(|(name, file)| {
         let Some(dir) = children.get(&(parent, name.clone())).map(|child| &mut folders[*child]) else { return true };
-        let Some(removal) = dir.source.below.last() else { return true };
+        let Some(removal) = dir.removal.as_deref().filter(|_| !dir.is_alive) else {
+            // A living directory keeps its name. In the old place, the check of the names reports that.
+            if is_elsewhere {
+                left_out.push(PlannedEntry::of(dir.source.path.clone(), file, RestoreChoice::Existing));
+            }
+            return !is_elsewhere;
+        };
         let is_file_later = file.order() > removal.order();
         let earlier = if is_file_later { removal } else { file };
         left_out.push(PlannedEntry::of(dir.source.path.clone(), earlier, RestoreChoice::Separate));

@@ -1,0 +1,158 @@
+"""Restores of deleted objects."""
+
+import json
+import os
+
+import pytest
+
+
+@pytest.fixture(autouse=True)
+def trash(cluster, bucket):
+    cluster.pando("trash", "on", bucket.path)
+
+
+def put_and_delete(bucket, *keys):
+    for key in keys:
+        bucket.put(key)
+        bucket.delete_object(Key=key)
+
+
+def delete_private_directory(bucket, key, uid=7, is_key=True):
+    """Makes and deletes the directory `d` with one key."""
+    if is_key:
+        bucket.put("d/")
+    bucket.put(key)
+    os.chown(bucket.dir / "d", uid, uid)
+    (bucket.dir / "d").chmod(0o750)
+    bucket.delete_object(Key=key)
+    bucket.delete_object(Key="d/")
+
+
+def permissions(path):
+    return path.stat().st_uid, path.stat().st_mode & 0o777
+
+
+@pytest.mark.parametrize("restored", ["", "/d"])
+def test_a_restore_undoes_the_deletes_of_all_gateways_and_nothing_else(cluster, second, bucket, restored):
+    other = bucket.through(second.client())
+    contents = {"d/a/f": b"new", "d/b": b"b", "d/empty/": b"", "d/last": b"last"}
+    bucket.put("d/a/f", b"old")
+    for key, body in contents.items():
+        bucket.put(key, body)
+    for door, key in zip([other, bucket] * 2, contents):
+        door.delete_object(Key=key)
+    # The work in the bucket goes on: an overwrite, and an upload whose part the gateway removes.
+    bucket.put("busy")
+    upload = {"Key": "busy", "UploadId": bucket.create_multipart_upload(Key="busy")["UploadId"]}
+    part = {"PartNumber": 1, "ETag": bucket.upload_part(PartNumber=1, Body=b"busy", **upload)["ETag"]}
+    bucket.complete_multipart_upload(MultipartUpload={"Parts": [part]}, **upload)
+
+    cluster.pando("trash", "restore", bucket.path + restored)
+    assert {key: bucket.get(key) for key in bucket.listed()} == contents | {"busy": b"busy"}
+    # The directories go with their keys again.
+    bucket.delete_objects(Delete={"Objects": [{"Key": key} for key in contents]})
+    assert os.listdir(bucket.dir) == ["busy"]
+
+
+@pytest.mark.parametrize("is_alive", [False, True])
+@pytest.mark.parametrize("words", ["", "/d", "/d --since=1h", "/d --to={}/copy"])
+def test_a_restore_finds_the_keys_of_a_prefix_that_has_come_and_gone(cluster, bucket, words, is_alive):
+    steps = [("d/a/f", b"old"), ("d/a/g", b"g"), ("d/a/f", b"new"), ("d/lock", b"")]
+    for number, (key, body) in enumerate(steps):
+        if is_alive and number == len(steps) - 1:
+            bucket.put("d/kept")
+        bucket.put(key, body)
+        bucket.delete_object(Key=key)
+    cluster.pando("trash", "restore", "--merge", *(bucket.path + words.format(bucket.path)).split())
+    top = "copy" if "--to" in words else "d"
+    restored = {key.replace(top, "d", 1): bucket.get(key) for key in bucket.listed(Prefix=top) if key != "d/kept"}
+    assert restored == dict(steps)
+
+
+def test_a_restore_gives_each_path_its_last_kind_and_its_last_mode(cluster, bucket):
+    put_and_delete(bucket, "a/x", "a", "b", "b/x", "d/a/x", "d/a", *["d/lock"] * 30)
+    bucket.put("d/secret")
+    (bucket.dir / "d").chmod(0o700)
+    for key in ["d/secret", "d/"]:
+        bucket.delete_object(Key=key)
+    cluster.pando("quota", "set", bucket.path, "--files=15")
+    assert "no part of this deletion" in cluster.pando("trash", "restore", bucket.path)
+    assert bucket.listed() == ["a", "b/x", "d/a", "d/lock", "d/secret"]
+    assert (bucket.dir / "d").stat().st_mode & 0o777 == 0o700
+
+
+def test_a_restore_brings_no_ended_upload_back(cluster, bucket):
+    bucket.put("f")
+    bucket.delete_object(Key="f")
+    # The directory of the uploads goes after the first one, and stays after the second.
+    for open_uploads in [[], ["open"]]:
+        for key in open_uploads:
+            bucket.create_multipart_upload(Key=key)
+        bucket.abort_multipart_upload(Key="g", UploadId=bucket.create_multipart_upload(Key="g")["UploadId"])
+        cluster.pando("trash", "restore", "--since=1h", "--merge", bucket.path)
+        assert [it["Key"] for it in bucket.list_multipart_uploads().get("Uploads", [])] == open_uploads
+    assert bucket.listed() == ["f"] and ".pando-s3" not in cluster.pando("trash", "ls", bucket.path)
+
+
+@pytest.mark.parametrize("is_key", [False, True])
+@pytest.mark.parametrize("restored", ["", "/d"])
+def test_a_private_directory_comes_back_private_after_a_later_prefix(cluster, bucket, restored, is_key):
+    delete_private_directory(bucket, "d/secret", is_key=is_key)
+    put_and_delete(bucket, "d/lock", "d/")
+    cluster.pando("trash", "restore", bucket.path + restored)
+    assert (sorted(os.listdir(bucket.dir / "d")), permissions(bucket.dir / "d")) == (["lock", "secret"], (7, 0o750))
+
+
+def test_the_private_directories_of_two_users_come_back_to_neither(cluster, bucket):
+    delete_private_directory(bucket, "d/first", uid=7)
+    delete_private_directory(bucket, "d/second", uid=8)
+    cluster.pando("trash", "restore", bucket.path)
+    assert (sorted(os.listdir(bucket.dir / "d")), permissions(bucket.dir / "d")) == (["first", "second"], (0, 0o700))
+
+
+def test_private_keys_reach_a_public_living_directory_only_by_a_merge(cluster, bucket):
+    delete_private_directory(bucket, "d/secret")
+    bucket.put("d/kept")
+    put_and_delete(bucket, "d/lock")
+    with pytest.raises(AssertionError, match="more users may read it"):
+        cluster.pando("trash", "restore", f"{bucket.path}/d")
+    assert bucket.listed() == ["d/kept"]
+    cluster.pando("trash", "restore", f"{bucket.path}/d", f"--to={bucket.path}/copy")
+    assert permissions(bucket.dir / "copy") == (7, 0o750)
+    cluster.pando("trash", "restore", "--merge", f"{bucket.path}/d")
+    assert bucket.listed(Prefix="d/") == ["d/kept", "d/lock", "d/secret"]
+
+
+def test_no_prefix_leaves_its_private_parent(cluster, bucket):
+    delete_private_directory(bucket, "d/e/secret")
+    put_and_delete(bucket, "d/e/lock")
+    assert json.loads(cluster.pando("--json", "trash", "restore", f"{bucket.path}/d/e"))["separate"] == 1
+    assert bucket.listed() == ["d/e/lock"]
+
+
+@pytest.mark.parametrize(("flag", "top"), [("--merge", "a"), ("--to={}/copy", "copy/a")])
+def test_a_living_directory_gets_its_keys_although_a_file_had_its_name(cluster, bucket, flag, top):
+    put_and_delete(bucket, "a/x", "a")
+    bucket.put("a/kept")
+    put_and_delete(bucket, "a/y")
+    restore = ["--json", "trash", "restore", flag.format(bucket.path), bucket.path]
+    planned = json.loads(cluster.pando(*restore, "--dry-run").splitlines()[-1])
+    done = json.loads(cluster.pando(*restore))
+    assert (planned["files"], planned["existing"]) == (done["files"], done["existing"]) == (2, 1)
+    assert set(os.listdir(bucket.dir / top)) - {"kept"} == {"x", "y"}
+
+
+def test_a_dry_run_lists_a_removed_directory_that_joins_a_living_one(cluster, bucket):
+    put_and_delete(bucket, "a/x")
+    bucket.put("a/kept")
+    put_and_delete(bucket, "a/y")
+    plan = cluster.pando("--json", "trash", "restore", "--dry-run", f"--to={bucket.path}/copy", bucket.path)
+    assert f'"{bucket.path}/a"' in plan
+
+
+@pytest.mark.parametrize("restored", ["", "/d"])
+def test_a_restore_names_the_older_prefix_that_it_leaves_out(cluster, bucket, restored):
+    put_and_delete(bucket, "d/old", "d/lock")
+    done = cluster.pando("--json", "trash", "restore", "--since=0s", bucket.path + restored)
+    # These are `d/lock`, which has gone a moment before its directory, and the first `d`.
+    assert json.loads(done)["older"] == 2
