@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use pando_mon_client::Awaited;
 use pando_proto::mds::Usage;
 use pando_proto::mon::{CacheReport, HotDirectory, RankLoad, SubtreeLoad, TrashUsage};
 use pando_proto::{ClientId, Ino, SubtreeId};
@@ -25,6 +26,8 @@ const SIMULATED_OPERATION_TIME: Duration = Duration::from_millis(10);
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Sessions that are reported as awaited, at most.
 const MAX_AWAITED: usize = 256;
+/// A refused request counts as waiting for this time. Its client repeats it much sooner, unless it has given up.
+const REFUSAL_TTL: Duration = Duration::from_secs(2);
 /// Hot directories that are reported for one subtree, at most.
 const MAX_HOT_DIRECTORIES: usize = 64;
 
@@ -37,6 +40,8 @@ pub(crate) struct Gauge {
     heat: Mutex<BTreeMap<Ino, (Bytes, f64)>>,
     /// Sessions that have not registered their handles yet (R19).
     awaited: Mutex<BTreeSet<ClientId>>,
+    /// The first and the last time of the latest series of requests that were refused because of these sessions.
+    refused_transfers: Mutex<Option<(Duration, Duration)>>,
     /// The holder of a lease for which operations have waited longest, and the beginning of that wait.
     awaited_holder: Mutex<Option<(ClientId, Duration)>>,
     /// The usage of the root directory, if it is counted.
@@ -61,6 +66,23 @@ impl Gauge {
     /// Sets the sessions that have not registered their handles since the subtree was opened (R19).
     pub fn awaits(&self, sessions: impl Iterator<Item = ClientId>) {
         *self.awaited.lock() = sessions.take(MAX_AWAITED).collect();
+    }
+
+    /// Notes that a file could not move to another subtree, because an awaited session may have it open (R19).
+    pub fn note_refused_transfer(&self, now: Duration) {
+        let first = self.refuses_transfers_since(now).unwrap_or(now);
+        *self.refused_transfers.lock() = Some((first, now));
+    }
+
+    fn refuses_transfers_since(&self, now: Duration) -> Option<Duration> {
+        let (first, last) = (*self.refused_transfers.lock())?;
+        (now.saturating_sub(last) < REFUSAL_TTL).then_some(first)
+    }
+
+    /// Returns a session for whose open files a request waits, and the beginning of that wait (R59).
+    fn wait_for_open_files(&self, now: Duration) -> Option<(ClientId, Duration)> {
+        let since = self.refuses_transfers_since(now)?;
+        self.awaited.lock().first().map(|client| (*client, since))
     }
 
     /// Sets the holder of a lease for which operations have waited longest, and the beginning of that wait (R59).
@@ -198,12 +220,19 @@ impl Loads {
         permille(self.state.lock().busy_share)
     }
 
-    /// Returns the holder of a lease for which operations have waited longest, and the length of that wait.
-    pub(crate) fn oldest_client_wait(&self) -> Option<(ClientId, Duration)> {
+    /// Returns the oldest wait for a lease, and the oldest one for the open files of a session, each with its length.
+    pub(crate) fn oldest_client_waits(&self, now: Duration) -> Vec<(Awaited, Duration)> {
         let state = self.state.lock();
-        let waits = state.gauges.values().filter_map(|gauge| *gauge.awaited_holder.lock());
-        let (client, since) = waits.min_by_key(|(_, since)| *since)?;
-        Some((client, self.clock.boottime().saturating_sub(since)))
+        let mut waits = Vec::new();
+        let for_leases = state.gauges.values().filter_map(|gauge| *gauge.awaited_holder.lock());
+        if let Some((client, since)) = for_leases.min_by_key(|(_, since)| *since) {
+            waits.push((Awaited::Client(client), now.saturating_sub(since)));
+        }
+        let for_open_files = state.gauges.values().filter_map(|gauge| gauge.wait_for_open_files(now));
+        if let Some((client, since)) = for_open_files.min_by_key(|(_, since)| *since) {
+            waits.push((Awaited::OpenFiles(client), now.saturating_sub(since)));
+        }
+        waits
     }
 
     fn busy(&self) -> Duration {
@@ -310,6 +339,24 @@ mod tests {
         loads.forget(SubtreeId(1));
         let load = loads.report();
         assert_eq!((load.operations, load.subtrees.len()), (1010, 1), "what was done stays counted");
+    }
+
+    #[test]
+    fn r59_an_awaited_session_is_reported_only_while_a_request_waits_for_it() {
+        let loads = Loads::new(Arc::new(SystemClock), None);
+        let gauge = loads.gauge(SubtreeId(1));
+        let at = Duration::from_secs;
+        let wait = |client, seconds| [(Awaited::OpenFiles(ClientId(client)), at(seconds))];
+        gauge.awaits([7, 8].map(ClientId).into_iter());
+        assert_eq!(loads.oldest_client_waits(at(9)), []);
+        (10..=15).for_each(|second| gauge.note_refused_transfer(at(second)));
+        assert_eq!(loads.oldest_client_waits(at(16)), wait(7, 6));
+        assert_eq!(loads.oldest_client_waits(at(18)), [], "the client has given up");
+        gauge.note_refused_transfer(at(20));
+        gauge.awaits([ClientId(8)].into_iter());
+        assert_eq!(loads.oldest_client_waits(at(21)), wait(8, 1));
+        gauge.awaits(std::iter::empty());
+        assert_eq!(loads.oldest_client_waits(at(21)), []);
     }
 
     #[test]

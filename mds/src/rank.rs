@@ -208,7 +208,7 @@ fn reporter(
             cache: loads.cache_report(),
             ..loads.activity.lock().take_report(clock.boottime())
         }),
-        client_wait: loads.oldest_client_wait(),
+        client_waits: loads.oldest_client_waits(clock.boottime()),
         client_silence: clock.boottime().saturating_sub(sessions.last_message().unwrap_or(started)),
     }
 }

@@ -60,6 +60,8 @@ pub struct Namespace {
     pub(crate) grace: bool,
     /// Number of these sessions, for error messages.
     pub(crate) awaited_sessions: usize,
+    /// These sessions have kept a file from moving to another subtree, and the shell has not reported that yet.
+    pub(crate) has_refused_transfer: bool,
     /// Leases have ended by time, and their holders may have files open without handles (R33).
     has_silent_holders: bool,
     /// Orphans that lost their last handle while files may have been open without one.
@@ -103,6 +105,7 @@ impl Namespace {
             body_deletes: BTreeSet::new(),
             grace: false,
             awaited_sessions: 0,
+            has_refused_transfer: false,
             has_silent_holders: false,
             deferred_orphans: BTreeSet::new(),
             space: StatfsResponse::default(),
@@ -486,6 +489,11 @@ impl Namespace {
     /// Sets the number of sessions that have not reclaimed their handles, for error messages.
     pub fn set_awaited_sessions(&mut self, sessions: usize) {
         self.awaited_sessions = sessions;
+    }
+
+    /// Returns true if the grace period has kept a file from moving to another subtree since the last call (R19, R59).
+    pub fn take_refused_transfer(&mut self) -> bool {
+        std::mem::take(&mut self.has_refused_transfer)
     }
 
     /// Ends the grace period. Returns the orphans that lost their last handle during it; pass each to

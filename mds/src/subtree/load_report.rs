@@ -84,6 +84,9 @@ impl LoadReport {
         if self.awaited_sessions.replace(reclaims.len()) != Some(reclaims.len()) {
             self.gauge.awaits(reclaims.clients());
         }
+        if namespace.take_refused_transfer() {
+            self.gauge.note_refused_transfer(now);
+        }
         self.operations += operations;
         if now.saturating_sub(self.heat_reported_at) > HEAT_PAUSE {
             self.heat_reported_at = now;

@@ -41,8 +41,8 @@ pub struct OsdReport {
 pub struct RankReport {
     /// The load of the rank and of its subtrees.
     pub load: mon::RankLoad,
-    /// The oldest wait for a client that holds a lease.
-    pub client_wait: Option<(ClientId, Duration)>,
+    /// The oldest waits for clients, with their lengths.
+    pub client_waits: Vec<(Awaited, Duration)>,
     /// The time since the last message of any client.
     pub client_silence: Duration,
     /// The work since the last heartbeat.
@@ -275,12 +275,12 @@ impl HeartbeatTask {
                 request.waits.insert(0, Awaited::Disk.to_proto(disk_wait));
             }
             Report::Load { load, .. } => {
-                let RankReport { load, client_wait, client_silence, activity } = load();
+                let RankReport { load, client_waits, client_silence, activity } = load();
                 request.activity = activity;
                 request.load = Some(load);
                 request.client_silence_millis = u64::try_from(client_silence.as_millis()).unwrap_or(u64::MAX);
-                if let Some((client, age)) = client_wait {
-                    request.waits.insert(0, Awaited::Client(client).to_proto(age));
+                for (awaited, age) in client_waits {
+                    request.waits.insert(0, awaited.to_proto(age));
                 }
             }
         }

@@ -27,6 +27,8 @@ pub enum Awaited {
     Client(ClientId),
     /// The database with the records.
     Database,
+    /// A client that has not named its open files to the new owner of a subtree (R19).
+    OpenFiles(ClientId),
 }
 
 impl Awaited {
@@ -38,6 +40,7 @@ impl Awaited {
             Self::Subtree(subtree) => (WaitCause::Subtree, subtree.0),
             Self::Client(client) => (WaitCause::Client, client.0),
             Self::Database => (WaitCause::Database, 0),
+            Self::OpenFiles(client) => (WaitCause::OpenFiles, client.0),
         };
         mon::Wait { cause: cause.into(), id, millis: u64::try_from(age.as_millis()).unwrap_or(u64::MAX) }
     }
@@ -53,6 +56,7 @@ impl Awaited {
             WaitCause::Subtree => Some(Self::Subtree(SubtreeId(wait.id))),
             WaitCause::Client => Some(Self::Client(ClientId(wait.id))),
             WaitCause::Database => Some(Self::Database),
+            WaitCause::OpenFiles => Some(Self::OpenFiles(ClientId(wait.id))),
         }
     }
 }

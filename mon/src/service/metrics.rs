@@ -78,7 +78,7 @@ fn add_health(scrape: &mut Scrape, ClusterState { map, known, status, .. }: &Clu
             Awaited::Disk => disk,
             Awaited::Pg(_) => pg,
             Awaited::Subtree(_) => subtree,
-            Awaited::Client(_) => client,
+            Awaited::Client(_) | Awaited::OpenFiles(_) => client,
             Awaited::Database => database,
         };
         *seconds = wait.age.as_secs_f64().max(*seconds);

@@ -86,12 +86,13 @@ pub(crate) fn load_target(view: &mut View<'_>, dentry: Dentry) -> OpResult<Arc<I
 
 /// Checks that an inode can move to another subtree. Returns its record and the batches that must be settled first.
 pub(crate) fn prepare_inode_transfer(
-    view: &View<'_>,
+    view: &mut View<'_>,
     ino: Ino,
     inode: &Inode,
 ) -> OpResult<(Bytes, SmallVec<[BatchId; 2]>)> {
     check_unblocked(view, ino)?;
     if view.ns.grace && is_file(inode) {
+        view.ns.has_refused_transfer = true;
         let who = match view.ns.awaited_sessions {
             0 | 1 => "1 session has not said yet whether it has".to_owned(),
             more => format!("{more} sessions have not said yet whether they have"),
@@ -292,7 +293,7 @@ pub(crate) fn link(view: &View<'_>, request: &LinkRequest, ino: Ino, inode: &Ino
 
 /// Plans the first name of a file in another subtree. The inode moves there with its handles (R98).
 pub(crate) fn link_unnamed(
-    view: &View<'_>,
+    view: &mut View<'_>,
     request: &LinkRequest,
     ino: Ino,
     inode: &Inode,
@@ -325,7 +326,7 @@ pub(crate) fn link_unnamed(
 /// Plans the transfer of an inode that loses its primary name while all its other names are in other subtrees. The
 /// inode moves to one of these first. Clients see no difference.
 pub(crate) fn move_to_other_link(
-    view: &View<'_>,
+    view: &mut View<'_>,
     ino: Ino,
     inode: &Inode,
     (subtree, dir, name): (SubtreeId, Ino, Bytes),

@@ -106,6 +106,11 @@ pub(super) fn describe_cause(map: &ClusterMap, wait: &ReportedWait) -> String {
             place(map, Reporter::Client(client)),
             client.0
         ),
+        Awaited::OpenFiles(client) => format!(
+            "{}, which has not named its open files: if that program has ended, run `pando session evict {}`",
+            place(map, Reporter::Client(client)),
+            client.0
+        ),
         Awaited::Database => format!("the database {}: check its server", Store::of_metadata(&map.stores)),
     }
 }

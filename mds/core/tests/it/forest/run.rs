@@ -153,6 +153,8 @@ impl Forest {
                 }
                 Outcome::Done(Done { result: Err(error), .. }) if error.reason == Reason::Unavailable => {
                     // R19: all handles of an inode must be known before it is given away.
+                    let is_transfer = error.message.contains("this file open");
+                    assert!(served.ns.take_refused_transfer() || !is_transfer, "R59: nobody learns of this wait");
                     CLIENTS.iter().for_each(|client| self.come_back(*client, true));
                     context.awaited = self.context(subtree, client).awaited;
                 }

@@ -305,7 +305,10 @@ impl Forest {
         match outcome {
             PrepareOutcome::Ready(ready) => Ok(*ready),
             PrepareOutcome::Unchanged(_) => Err(NotPrepared::Finished(Ok(()))),
-            PrepareOutcome::Refused(error, _) if error.reason == Reason::Unavailable => Err(NotPrepared::NeedReclaim),
+            PrepareOutcome::Refused(error, _) if error.reason == Reason::Unavailable => {
+                assert!(self.at(subtree).ns.take_refused_transfer(), "R59: nobody learns of this wait: {error}");
+                Err(NotPrepared::NeedReclaim)
+            }
             PrepareOutcome::Refused(error, _) => Err(NotPrepared::Finished(Err(error))),
             PrepareOutcome::NeedMerge(child) => match self.merge_if_empty(child) {
                 Ok(()) => Err(NotPrepared::Retry),

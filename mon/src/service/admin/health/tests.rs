@@ -46,6 +46,7 @@ fn r59_the_verdict_names_the_oldest_wait_and_its_root_cause() {
             "for osd.1",
         ),
         (vec![of_client, (RANK, Awaited::Database, 9)], "for the database"),
+        (vec![of_client, (RANK, Awaited::OpenFiles(ClientId(8)), 9)], "on beta), which has not named its open files"),
     ] {
         let health = health(&map, &waits);
         assert!(

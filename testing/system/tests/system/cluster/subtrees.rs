@@ -432,8 +432,15 @@ async fn a_session_that_others_wait_for_is_shown_and_can_be_ended() {
             short.rename("/from/f", "/to/f").await.unwrap_err().to_string().contains("pando session ls")
         })
         .await;
-        admin.evict_session(dead).await.unwrap();
-        client.rename("/from/f", "/to/f").await.expect("nobody is waited for any more");
+        let verdict = async || admin.status().await.unwrap().health.unwrap().verdict;
+        let cure = format!("run `pando session evict {}`", dead.0);
+        let follow_the_verdict = async {
+            wait_until_async("the verdict has the cure (R59)", async || verdict().await.contains(&cure)).await;
+            admin.evict_session(dead).await.unwrap();
+        };
+        let (renamed, ()) = tokio::join!(client.rename("/from/f", "/to/f"), follow_the_verdict);
+        renamed.expect("nobody is waited for any more");
+        wait_until_async("the verdict forgets the session", async || !verdict().await.contains(&cure)).await;
         assert!(admin.list_sessions().await.unwrap().iter().all(|one| one.client_id != dead.0));
         admin.evict_session(dead).await.expect("idempotent");
         let rank = admin.list_sessions().await.unwrap().into_iter().find(|one| one.of_rank).expect("ranks have some");
