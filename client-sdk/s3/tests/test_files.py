@@ -11,7 +11,7 @@ SIZES = [100, 100_000, 5 * MIB]
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_both_doors_and_a_rewrite_with_the_old_size_and_time(bucket, size):
+def test_both_doors_and_a_rewrite_with_the_old_size_and_time(gateway, bucket, size):
     data = os.urandom(size)
     etags = {bucket.put("d/f", data, Metadata={"color": "red", "mtime": "1"}, ContentType="a/b")}
     file = bucket.dir / "d/f"
@@ -27,9 +27,15 @@ def test_both_doors_and_a_rewrite_with_the_old_size_and_time(bucket, size):
         assert found["ETag"] not in etags and found["ETag"].endswith('-1"')
         etags.add(found["ETag"])
     assert (found["Metadata"], found["ContentType"]) == ({"color": "red"}, "a/b")
-    with refused("PreconditionFailed"):
-        bucket.put("d/f", IfMatch=etag_of(data))
-    bucket.put("d/f", b"last", IfMatch=found["ETag"])
+    for stale in etags - {found["ETag"]}:
+        with refused("PreconditionFailed"):
+            bucket.put("d/f", IfMatch=stale)
+    # R110: the rank may learn of a close after the GET, and then raises the version once more.
+    etag = found["ETag"]
+    while (answer := gateway.call("PUT", f"/{bucket.name}/d/f", b"last", {"if-match": etag})) != b"":
+        etag = bucket.etag("d/f")
+        assert answer == "PreconditionFailed" and etag not in etags and len(etags) < 11
+        etags.add(etag)
     assert (file.read_bytes(), bucket.head_object(Key="d/f")["Metadata"]) == (b"last", {})
 
 
