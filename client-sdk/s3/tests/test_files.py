@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 
 import pytest
 
@@ -107,8 +108,9 @@ def test_a_put_waits_for_the_lease_of_a_frozen_mount(cluster, gateway, bucket):
         os.killpg(cluster.processes["mount"].pid, signal.SIGSTOP)
         try:
             recalls = cluster.rank_metric("recalls_total")
+            began = time.monotonic()
             assert gateway.call("PUT", f"/{bucket.name}/f", b"new") == b""
-            is_held = cluster.rank_metric("recalls_total") > recalls
+            is_held = time.monotonic() - began > 0.5 and cluster.rank_metric("recalls_total") > recalls
         finally:
             os.killpg(cluster.processes["mount"].pid, signal.SIGCONT)
         wait_for(lambda: (bucket.dir / "f").read_bytes() == b"new")

@@ -5,6 +5,8 @@ import os
 
 import pytest
 
+from rig import run, wait_for
+
 
 @pytest.fixture(autouse=True)
 def trash(cluster, bucket):
@@ -17,15 +19,15 @@ def put_and_delete(bucket, *keys):
         bucket.delete_object(Key=key)
 
 
-def delete_private_directory(bucket, key, uid=7, is_key=True):
+def delete_private_directory(bucket, key, uid=7, kind="key"):
     """Makes and deletes the directory `d` with one key."""
-    if is_key:
+    if kind != "plain":
         bucket.put("d/")
     bucket.put(key)
     os.chown(bucket.dir / "d", uid, uid)
     (bucket.dir / "d").chmod(0o750)
-    bucket.delete_object(Key=key)
-    bucket.delete_object(Key="d/")
+    for deleted in sorted(["d/", key], reverse=kind != "key that goes first"):
+        bucket.delete_object(Key=deleted)
 
 
 def permissions(path):
@@ -94,10 +96,10 @@ def test_a_restore_brings_no_ended_upload_back(cluster, bucket):
     assert bucket.listed() == ["f"] and ".pando-s3" not in cluster.pando("trash", "ls", bucket.path)
 
 
-@pytest.mark.parametrize("is_key", [False, True])
+@pytest.mark.parametrize("kind", ["plain", "key", "key that goes first"])
 @pytest.mark.parametrize("restored", ["", "/d"])
-def test_a_private_directory_comes_back_private_after_a_later_prefix(cluster, bucket, restored, is_key):
-    delete_private_directory(bucket, "d/secret", is_key=is_key)
+def test_a_private_directory_comes_back_private_after_a_later_prefix(cluster, bucket, restored, kind):
+    delete_private_directory(bucket, "d/secret", kind=kind)
     put_and_delete(bucket, "d/lock", "d/")
     cluster.pando("trash", "restore", bucket.path + restored)
     assert (sorted(os.listdir(bucket.dir / "d")), permissions(bucket.dir / "d")) == (["lock", "secret"], (7, 0o750))
@@ -108,6 +110,28 @@ def test_the_private_directories_of_two_users_come_back_to_neither(cluster, buck
     delete_private_directory(bucket, "d/second", uid=8)
     cluster.pando("trash", "restore", bucket.path)
     assert (sorted(os.listdir(bucket.dir / "d")), permissions(bucket.dir / "d")) == (["first", "second"], (0, 0o700))
+
+
+@pytest.mark.parametrize("kind", ["prefix", "living", "key"])
+def test_only_the_prefixes_of_a_team_share_their_default_acl(cluster, gateway, bucket, tmp_path, kind):
+    cluster.pando("setting", "set", "acl", "on")
+    (tmp_path / "team").mkdir()
+    run("setfacl", "-m", "u:7:rwx,d:u:7:rwx,d:o::-", tmp_path / "team")
+    cluster.pando("put", "-rp", tmp_path / "team", bucket.path)
+    key = cluster.add_key(f"member-{kind}", "--rw", user="7:7")
+    wait_for(lambda: gateway.call("HEAD", f"/{bucket.name}", key=key) == b"")
+    member = bucket.through(gateway.client(key))
+    put_and_delete(bucket, "team/d/first")
+    if kind == "living":
+        member.put("team/d/kept")
+    put_and_delete(member, "team/d/second")
+    if kind == "key":
+        put_and_delete(bucket, "team/d/")
+        put_and_delete(member, "team/d/")
+    cluster.pando("trash", "restore", f"{bucket.path}/team/d")
+    cluster.pando("get", "-rp", f"{bucket.path}/team/d", tmp_path / "copy")
+    assert {"first", "second"} <= set(os.listdir(tmp_path / "copy"))
+    assert ("user:7:rwx" in run("getfacl", "-n", tmp_path / "copy")) == (kind != "key")
 
 
 def test_private_keys_reach_a_public_living_directory_only_by_a_merge(cluster, bucket):

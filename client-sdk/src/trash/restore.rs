@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_proto::mds::DataHome;
-use pando_proto::{Errno, Reason};
+use pando_proto::{Errno, Reason, acl};
 use parking_lot::Mutex;
 
 use super::content::{self, MAX_CONTENTS, read_contents};
@@ -197,7 +197,11 @@ impl Restore<'_> {
 
     async fn finish_directory(&self, folders: &[Folder], at: usize) -> Result<()> {
         let Folder { source, attr, destination: Some(dir), .. } = &folders[at] else { return Ok(()) };
-        let xattrs = content::read_dir_xattrs(source).await?;
+        let mut xattrs = content::read_dir_xattrs(source).await?;
+        // The plan takes the ACL from a directory whose twins were private to different users.
+        if attr.mode_with_acl.is_none() {
+            xattrs.retain(|xattr| !acl::XATTRS.contains(&&xattr.name[..]));
+        }
         let has_owner = content::set_attributes(self.client, dir.checked(), attr, &xattrs).await?;
         self.outcome.lock().changed_owners += u64::from(!has_owner);
         // The digest makes a directory an S3 key, or lets it go with its last key. The attributes would end it (R149).

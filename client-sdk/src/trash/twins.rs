@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_proto::Errno;
 
-use super::audience::{Audience, has_own_permissions, is_private};
+use super::audience::{Audience, is_implicit, is_private};
 use super::deletion::Deletion;
 use super::place::{Entries, Entry, PARALLEL_PLACES, Place};
 use super::plan::{Folder, refusal};
@@ -91,7 +91,7 @@ pub(super) async fn join(folders: &mut [Folder], options: &RestoreOptions) -> Re
     Ok((0..folders.len()).flat_map(|at| settle_kinds(folders, at, &children, is_elsewhere)).collect())
 }
 
-/// Returns the twin whose attributes the directory gets. They let nobody in whom a private twin has kept out.
+/// Returns the twin whose attributes the directory gets. They let nobody read whom a private twin has kept out.
 ///
 /// Errors: EEXIST if the entries of a private twin would go into a living directory that more users may read.
 async fn choose_attributes(folders: &mut [Folder], twins: &[usize], options: &RestoreOptions) -> Result<usize> {
@@ -100,7 +100,7 @@ async fn choose_attributes(folders: &mut [Folder], twins: &[usize], options: &Re
         twins.iter().partition(|at| folders[**at].is_alive && options.to.is_none());
     copied.sort_by_key(|at| {
         let Folder { attr, is_alive, removal, .. } = &folders[*at];
-        (has_own_permissions(attr), *is_alive, removal.as_ref().map(|removal| removal.order()))
+        (!is_implicit(attr), *is_alive, removal.as_ref().map(|removal| removal.order()))
     });
     let last = copied.last().copied().unwrap_or(twins[0]);
     let mut private = Vec::new();
@@ -116,7 +116,7 @@ async fn choose_attributes(folders: &mut [Folder], twins: &[usize], options: &Re
 
     if let Some(living) = staying.first().map(|at| &folders[*at].source)
         && !options.merges
-        && !is_allowed(&Audience::of_living(&living.living_attr().await?))
+        && !is_allowed(&Audience::of_living(living).await?)
     {
         let text = "exists, and more users may read it than the deleted directory: restore `--to` another path, or \
                     `--merge` into it";
