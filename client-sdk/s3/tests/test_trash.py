@@ -150,7 +150,10 @@ def test_private_keys_reach_a_public_living_directory_only_by_a_merge(cluster, b
 def test_no_prefix_leaves_its_private_parent(cluster, bucket):
     delete_private_directory(bucket, "d/e/secret")
     put_and_delete(bucket, "d/e/lock")
-    assert json.loads(cluster.pando("--json", "trash", "restore", f"{bucket.path}/d/e"))["separate"] == 1
+    restore = ["--json", "trash", "restore", f"{bucket.path}/d/e"]
+    plan = map(json.loads, cluster.pando(*restore, "--dry-run").splitlines())
+    assert [it["path"] for it in plan if it.get("choice") == "separate"] == [f"{bucket.path}/d"]
+    cluster.pando(*restore)
     assert bucket.listed() == ["d/e/lock"]
 
 

@@ -41,13 +41,15 @@ pub(super) async fn find_earlier(
     let mut reasons = Vec::new();
     for (place, entry) in removals.iter().rev().filter(|(_, entry)| entry.is_dir() && entry.key != anchor.key) {
         // The restore does not bring the directories above an earlier one back, so they would protect nothing.
-        let mut lost_parents = place.below.iter().filter(|above| top.below.iter().all(|own| own.key != above.key));
+        let mut parents = place.below.iter().rev().map(|above| &**above).zip(place.path.ancestors());
+        let private_parent =
+            parents.find(|(above, _)| is_private(&above.attr) && top.below.iter().all(|own| own.key != above.key));
         let is_of_deletion = entry.is_prefix() || deletion.is_by_time || entry.process() == anchor.process();
         let reason = if entry.key.removed_at < deletion.start() {
             RestoreChoice::Older
         } else if entry.is_forbidden {
             RestoreChoice::Forbidden
-        } else if !is_of_deletion || lost_parents.any(|above| is_private(&above.attr)) {
+        } else if !is_of_deletion || private_parent.is_some() {
             RestoreChoice::Separate
         } else {
             places.push(place.enter(entry));
@@ -55,7 +57,9 @@ pub(super) async fn find_earlier(
         };
         if !reasons.contains(&reason) {
             reasons.push(reason);
-            left_out.push(PlannedEntry::of(top.path.clone(), entry, reason));
+            // The list names the path whose restore brings the entries.
+            let (entry, path) = private_parent.unwrap_or((entry, &top.path));
+            left_out.push(PlannedEntry::of(path.to_owned(), entry, reason));
         }
     }
     let read = async |place: Place| place.entries(None).await.map(|entries| (place, entries));
