@@ -30,6 +30,19 @@ def delete_private_directory(bucket, key, uid=7, kind="key"):
         bucket.delete_object(Key=deleted)
 
 
+def make_team(cluster, bucket, tmp_path, acl):
+    cluster.pando("setting", "set", "acl", "on")
+    (tmp_path / "team").mkdir()
+    run("setfacl", "-m", acl, tmp_path / "team")
+    cluster.pando("put", "-rp", tmp_path / "team", bucket.path)
+
+
+def member_of(cluster, gateway, bucket, uid):
+    key = cluster.add_key(f"{bucket.name}-{uid}", "--rw", user=f"{uid}:{uid}")
+    wait_for(lambda: gateway.call("HEAD", f"/{bucket.name}", key=key) == b"")
+    return bucket.through(gateway.client(key))
+
+
 def permissions(path):
     return path.stat().st_uid, path.stat().st_mode & 0o777
 
@@ -100,38 +113,55 @@ def test_a_restore_brings_no_ended_upload_back(cluster, bucket):
 @pytest.mark.parametrize("restored", ["", "/d"])
 def test_a_private_directory_comes_back_private_after_a_later_prefix(cluster, bucket, restored, kind):
     delete_private_directory(bucket, "d/secret", kind=kind)
-    put_and_delete(bucket, "d/lock", "d/")
+    put_and_delete(bucket, "d/lock")
+    bucket.put_object(Key="d/", ContentType="text/last")
+    bucket.delete_object(Key="d/")
     cluster.pando("trash", "restore", bucket.path + restored)
+    assert bucket.head_object(Key="d/")["ContentType"] == "text/last"
     assert (sorted(os.listdir(bucket.dir / "d")), permissions(bucket.dir / "d")) == (["lock", "secret"], (7, 0o750))
 
 
 def test_the_private_directories_of_two_users_come_back_to_neither(cluster, bucket):
     delete_private_directory(bucket, "d/first", uid=7)
     delete_private_directory(bucket, "d/second", uid=8)
-    cluster.pando("trash", "restore", bucket.path)
+    assert "Restored with another owner or group: 1." in cluster.pando("trash", "restore", bucket.path)
     assert (sorted(os.listdir(bucket.dir / "d")), permissions(bucket.dir / "d")) == (["first", "second"], (0, 0o700))
 
 
 @pytest.mark.parametrize("kind", ["prefix", "living", "key"])
-def test_only_the_prefixes_of_a_team_share_their_default_acl(cluster, gateway, bucket, tmp_path, kind):
-    cluster.pando("setting", "set", "acl", "on")
-    (tmp_path / "team").mkdir()
-    run("setfacl", "-m", "u:7:rwx,d:u:7:rwx,d:o::-", tmp_path / "team")
-    cluster.pando("put", "-rp", tmp_path / "team", bucket.path)
-    key = cluster.add_key(f"member-{kind}", "--rw", user="7:7")
-    wait_for(lambda: gateway.call("HEAD", f"/{bucket.name}", key=key) == b"")
-    member = bucket.through(gateway.client(key))
-    put_and_delete(bucket, "team/d/first")
+@pytest.mark.parametrize("prefix", ["team/d/", "team/d/e/"])
+def test_the_prefixes_of_a_team_come_back_for_the_team(cluster, gateway, bucket, tmp_path, kind, prefix):
+    make_team(cluster, bucket, tmp_path, "u:7:rwx,d:u:7:rwx,d:o::-")
+    member = member_of(cluster, gateway, bucket, 7)
+    put_and_delete(bucket, f"{prefix}first")
     if kind == "living":
-        member.put("team/d/kept")
-    put_and_delete(member, "team/d/second")
+        member.put(f"{prefix}kept")
+    put_and_delete(member, f"{prefix}second")
     if kind == "key":
-        put_and_delete(bucket, "team/d/")
-        put_and_delete(member, "team/d/")
+        put_and_delete(bucket, prefix)
+        put_and_delete(member, prefix)
+    cluster.pando("trash", "restore", f"{bucket.path}/{prefix}")
+    assert {f"{prefix}first", f"{prefix}second"} <= set(member.listed(Prefix=prefix))
+
+
+@pytest.mark.parametrize("acl", ["d:u:9:rwx", "d:g::rx"])
+def test_a_default_acl_gives_no_prefix_to_a_user_whom_it_keeps_out(cluster, gateway, bucket, tmp_path, acl):
+    make_team(cluster, bucket, tmp_path, f"u:7:rwx,u:8:rwx,d:o::-,{acl}")
+    for uid in [7, 8]:
+        put_and_delete(member_of(cluster, gateway, bucket, uid), f"team/d/{uid}")
     cluster.pando("trash", "restore", f"{bucket.path}/team/d")
-    cluster.pando("get", "-rp", f"{bucket.path}/team/d", tmp_path / "copy")
-    assert {"first", "second"} <= set(os.listdir(tmp_path / "copy"))
-    assert ("user:7:rwx" in run("getfacl", "-n", tmp_path / "copy")) == (kind != "key")
+    assert (sorted(os.listdir(bucket.dir / "team/d")), permissions(bucket.dir / "team/d")) == (["7", "8"], (0, 0o700))
+
+
+@pytest.mark.parametrize("removed", ["d", "d/f"])
+def test_a_private_prefix_of_another_deletion_sets_no_limit(cluster, bucket, removed):
+    delete_private_directory(bucket, "d/secret")
+    (bucket.dir / "d").mkdir()
+    (bucket.dir / "d").chmod(0o755)
+    (bucket.dir / "d/f").touch()
+    cluster.pando("rm", "-r", f"{bucket.path}/{removed}")
+    cluster.pando("trash", "restore", f"{bucket.path}/d")
+    assert (bucket.listed(), permissions(bucket.dir / "d")) == (["d/f"], (0, 0o755))
 
 
 def test_private_keys_reach_a_public_living_directory_only_by_a_merge(cluster, bucket):
@@ -174,7 +204,9 @@ def test_a_dry_run_lists_a_removed_directory_that_joins_a_living_one(cluster, bu
     bucket.put("a/kept")
     put_and_delete(bucket, "a/y")
     plan = cluster.pando("--json", "trash", "restore", "--dry-run", f"--to={bucket.path}/copy", bucket.path)
-    assert f'"{bucket.path}/a"' in plan
+    choices = [it.get("choice") for it in map(json.loads, plan.splitlines()) if it["path"] == f"{bucket.path}/a"]
+    # A gateway names no process, so each of its deletes that comes back is uncertain.
+    assert choices == ["uncertain"]
 
 
 @pytest.mark.parametrize("restored", ["", "/d"])

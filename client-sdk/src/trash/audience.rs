@@ -1,6 +1,7 @@
 //! [`Audience`]: the users who may look into a directory. A restore that joins directories must not add any (R116).
 
 use bytes::Bytes;
+use pando_proto::acl::Tag;
 use pando_proto::mds::{Attr, Digest};
 use pando_proto::{Errno, acl};
 
@@ -10,6 +11,8 @@ use crate::Result;
 
 /// The permissions of the group and of others to list and to search.
 const LOOK_BITS: u32 = 0o055;
+/// The permissions of one class of users to list, to change and to search.
+const ALL_BITS: u32 = 0o7;
 
 /// Returns true for a directory that exists only as the parent of S3 keys (R149).
 pub(super) fn is_implicit(dir: &Attr) -> bool {
@@ -29,17 +32,33 @@ pub(super) struct Audience {
     /// With an ACL, these bits allow nobody more than the ACL does (R101).
     look_bits: u32,
     acl: Option<Bytes>,
-    /// The directory is a prefix below a default ACL. Its owner is just the member of the team who came first.
+    /// A put has made the directory below a default ACL. Its owner is just the member of a team who came first.
     has_any_owner: bool,
+    /// The owning group has all permissions.
+    is_of_whole_group: bool,
 }
 
 impl Audience {
     fn new(attr: &Attr, acl: Option<Bytes>) -> Self {
-        let has_any_owner = is_implicit(attr) && attr.mode_with_acl.is_some();
-        Self { uid: attr.uid, gid: attr.gid, look_bits: attr.mode & LOOK_BITS, acl, has_any_owner }
+        Self {
+            uid: attr.uid,
+            gid: attr.gid,
+            look_bits: attr.mode & LOOK_BITS,
+            acl,
+            has_any_owner: attr.digest.is_some() && attr.mode_with_acl.is_some(),
+            is_of_whole_group: attr.mode >> 3 & ALL_BITS == ALL_BITS,
+        }
     }
 
-    pub async fn of_living(place: &Place) -> Result<Self> {
+    /// Returns the audience of a living directory, or the one that a restore gives to a removed one.
+    pub async fn of(place: &Place) -> Result<Self> {
+        match place.below.last() {
+            Some(removal) => Self::of_copy(place, &removal.attr).await,
+            None => Self::of_living(place).await,
+        }
+    }
+
+    async fn of_living(place: &Place) -> Result<Self> {
         let acl = match place.dir.client().get_xattr_at(place.dir.checked(), false, acl::ACCESS_XATTR).await {
             Err(error) if matches!(error.errno(), Errno::ENODATA | Errno::EOPNOTSUPP) => None,
             found => Some(found?),
@@ -54,9 +73,22 @@ impl Audience {
         Ok(Self::new(attr, acl.map(|acl| acl.value)))
     }
 
+    /// Returns true if a user with this group has all permissions without being the owner.
+    fn has_member(&self, uid: u32, gid: u32) -> bool {
+        let entries = acl::entries(self.acl.as_deref().unwrap_or_default());
+        let find = |tag, id| entries.clone().find(|entry| entry.tag == tag && (!entry.is_named() || entry.id == id));
+        let has_all = |entry: acl::Entry| entry.permissions == ALL_BITS;
+        // The entry of a user decides alone. The mask limits each named entry.
+        let own_entry = find(Tag::User, uid);
+        let is_named =
+            own_entry.or(find(Tag::Group, gid)).is_some_and(has_all) && find(Tag::Mask, 0).is_some_and(has_all);
+        uid == 0 || is_named || own_entry.is_none() && gid == self.gid && self.is_of_whole_group
+    }
+
     /// Returns true if each user of this audience belongs to the other one.
     pub fn is_within(&self, other: &Self) -> bool {
-        if self.acl == other.acl && self.look_bits == other.look_bits && other.has_any_owner {
+        let has_same_permissions = self.acl == other.acl && self.look_bits == other.look_bits;
+        if has_same_permissions && other.has_any_owner && other.has_member(self.uid, self.gid) {
             return true;
         }
         let is_only_for_owner = self.acl.is_none() && self.look_bits == 0;
@@ -77,18 +109,37 @@ mod tests {
     #[test]
     fn r116_another_owner_group_mode_or_acl_may_add_users() {
         let team = audience(1, 1, 0o750, Some("ann"));
-        let prefix = Audience { has_any_owner: true, ..team.clone() };
         for (other, expected) in [
-            (team.clone(), [true, true]),
-            (audience(1, 1, 0o750, None), [true, true]),
-            (audience(1, 2, 0o700, None), [true, true]),
-            (audience(2, 2, 0o750, Some("ann")), [false, true]),
-            (audience(2, 1, 0o700, None), [false, false]),
-            (audience(1, 2, 0o750, None), [false, false]),
-            (audience(1, 1, 0o751, None), [false, false]),
-            (audience(1, 1, 0o700, Some("bob")), [false, false]),
+            (team.clone(), true),
+            (audience(1, 1, 0o750, None), true),
+            (audience(1, 2, 0o700, None), true),
+            (audience(2, 2, 0o750, Some("ann")), false),
+            (audience(2, 1, 0o700, None), false),
+            (audience(1, 2, 0o750, None), false),
+            (audience(1, 1, 0o751, None), false),
+            (audience(1, 1, 0o700, Some("bob")), false),
         ] {
-            assert_eq!([other.is_within(&team), other.is_within(&prefix)], expected, "{other:?}");
+            assert_eq!(other.is_within(&team), expected, "{other:?}");
+        }
+    }
+
+    #[test]
+    fn r116_only_a_member_of_its_team_may_become_the_owner_of_a_prefix() {
+        let entry = |tag, id, permissions| acl::Entry { tag, id, permissions };
+        let mask = entry(Tag::Mask, 0, 7);
+        for (first_gid, mode, entries, expected) in [
+            (7, 0o750, vec![entry(Tag::User, 8, 7), mask], true),
+            (7, 0o750, vec![entry(Tag::Group, 8, 7), mask], true),
+            (8, 0o770, vec![], true),
+            (8, 0o750, vec![], false),
+            (7, 0o770, vec![], false),
+            (7, 0o750, vec![entry(Tag::User, 9, 7), mask], false),
+            (7, 0o700, vec![entry(Tag::User, 8, 7), entry(Tag::Mask, 0, 0)], false),
+            (8, 0o770, vec![entry(Tag::User, 8, 0), entry(Tag::Group, 8, 7), mask], false),
+        ] {
+            let attr = Attr { mode, mode_with_acl: Some(mode), digest: Some(Digest::IMPLICIT), ..Attr::default() };
+            let prefix = |uid, gid| Audience::new(&Attr { uid, gid, ..attr }, Some(acl::Acl(entries.clone()).encode()));
+            assert_eq!(prefix(8, 8).is_within(&prefix(7, first_gid)), expected, "{first_gid} {mode:o} {entries:?}");
         }
     }
 }

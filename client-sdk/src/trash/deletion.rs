@@ -102,6 +102,7 @@ pub(super) fn find_anchor<'a>(entries: impl Iterator<Item = &'a Entry> + Clone) 
 }
 
 /// See the [module](self).
+#[derive(Clone)]
 pub(super) struct Deletion {
     /// The last entry. Further anchors follow if its process has removed only directories.
     pub anchors: Vec<Entry>,
@@ -145,6 +146,11 @@ impl Deletion {
     /// Returns the time from which an entry is recent enough in any case.
     pub fn start(&self) -> i64 {
         self.anchors[0].key.removed_at.saturating_sub(self.since)
+    }
+
+    /// Returns true if the removal of a recent directory belongs to the deletion, whatever its entries are.
+    pub fn includes(&self, dir: &Entry) -> bool {
+        self.is_by_time || dir.process() == self.anchors[0].process()
     }
 
     /// Returns the verdicts about all entries, in their order.

@@ -170,6 +170,12 @@ impl Place {
         Self { dir: self.dir.clone(), below, path: self.path_of(&entry.key.name) }
     }
 
+    /// Returns the directory above this removed one.
+    pub fn leave(&self) -> Option<Self> {
+        let (_, below) = self.below.split_last()?;
+        Some(Self { dir: self.dir.clone(), below: below.to_vec(), path: self.path.parent()?.to_owned() })
+    }
+
     pub async fn read(&self, request: ReadTrashRequest) -> Result<ReadTrashResponse> {
         // R99: the rank remembers the directories that the caller has just passed, so the end of a long way is enough.
         if self.below.len() > SHORT_WAY_LEVELS {

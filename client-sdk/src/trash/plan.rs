@@ -55,6 +55,10 @@ pub(super) struct Folder {
     pub is_unfinished: bool,
     /// The number of an earlier folder with the same path. That one stands for the directory, and this one only adds files.
     pub twin_of: Option<usize>,
+    /// The twins were private to different users, so the directory belongs to the caller alone.
+    pub is_for_caller: bool,
+    /// The last twin that was an S3 key, if the permissions come from another one.
+    pub key: Option<Place>,
     /// The entries that are no directories, each with its new name.
     pub files: Vec<(Bytes, Entry)>,
 }
@@ -72,6 +76,8 @@ impl Folder {
             is_skipped: false,
             is_unfinished: false,
             twin_of: None,
+            is_for_caller: false,
+            key: None,
             files: Vec::new(),
         }
     }
@@ -159,9 +165,9 @@ impl<'a> Plan<'a> {
                 plan.outcome.of_others = of_others.iter().filter(|removed_at| **removed_at >= start).count() as u64;
                 let places = Vec::from_iter(prefixes.iter().map(|(place, _)| place.clone()));
                 below.extend(prefixes);
-                let mut selection = Selection::make(deletion, below).await?;
+                let mut selection = Selection::make(deletion.clone(), below).await?;
                 let top = plan.add_living_tree(living, std::mem::take(&mut selection.living)).await?;
-                plan.add_sources(top, places);
+                plan.add_sources(top, twins::chosen(places, &deletion, &selection));
                 (start, selection)
             }
             (None, Some((place, entry))) => {
@@ -169,13 +175,16 @@ impl<'a> Plan<'a> {
                 let content = entry.is_dir().then(|| place.enter(&entry));
                 plan.add_removal(place, entry).await?;
                 let mut tops = Vec::new();
+                let mut places = Vec::new();
                 if let Some(content) = content {
                     tops = twins::find_earlier(&content, &deletion, &removals, &mut plan.left_out).await?;
-                    plan.add_sources(plan.folders.len() - 1, tops.iter().map(|(place, _)| place.clone()).collect());
+                    places.extend(tops.iter().map(|(place, _)| place.clone()));
                     let entries = content.entries(None).await?;
                     tops.push((content, entries));
                 }
-                (deletion.start(), Selection::make(deletion, tops).await?)
+                let selection = Selection::make(deletion.clone(), tops).await?;
+                plan.add_sources(plan.folders.len() - 1, twins::chosen(places, &deletion, &selection));
+                (deletion.start(), selection)
             }
             (None, None) if of_others.is_empty() => return Err(nothing_kept(client, path)),
             (None, None) => {

@@ -76,7 +76,8 @@ pub struct Restored {
     pub forbidden: u64,
     /// The number of entries directly in living directories that were left out because they belong to other users.
     pub of_others: u64,
-    /// The number of copies that the caller could not give to the old user or group.
+    /// The number of copies that the caller could not give to the old user or group. A directory also counts if it joins the
+    /// private ones of different users, and so belongs to the caller alone.
     pub changed_owners: u64,
     /// Entries of the same deletion may have ended already, by their time or for lack of space.
     pub may_be_incomplete: bool,
@@ -196,14 +197,18 @@ impl Restore<'_> {
     }
 
     async fn finish_directory(&self, folders: &[Folder], at: usize) -> Result<()> {
-        let Folder { source, attr, destination: Some(dir), .. } = &folders[at] else { return Ok(()) };
+        let folder @ Folder { source, attr, destination: Some(dir), .. } = &folders[at] else { return Ok(()) };
         let mut xattrs = content::read_dir_xattrs(source).await?;
-        // The plan takes the ACL from a directory whose twins were private to different users.
-        if attr.mode_with_acl.is_none() {
+        if folder.is_for_caller {
             xattrs.retain(|xattr| !acl::XATTRS.contains(&&xattr.name[..]));
         }
+        // The headers of an S3 key are a user's attribute. Of two with one name, the later one stays.
+        if let Some(key) = &folder.key {
+            let of_key = content::read_dir_xattrs(key).await?;
+            xattrs.extend(of_key.into_iter().filter(|xattr| xattr.name.starts_with(b"user.")));
+        }
         let has_owner = content::set_attributes(self.client, dir.checked(), attr, &xattrs).await?;
-        self.outcome.lock().changed_owners += u64::from(!has_owner);
+        self.outcome.lock().changed_owners += u64::from(!has_owner || folder.is_for_caller);
         // The digest makes a directory an S3 key, or lets it go with its last key. The attributes would end it (R149).
         let Some(digest) = attr.digest else { return Ok(()) };
         let options = PutOptions::default().digest(digest).condition(Condition::PRESENT);

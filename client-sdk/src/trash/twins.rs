@@ -1,6 +1,7 @@
 //! Folders of a plan that have the same path. An S3 prefix leaves one each time its last key is deleted (R116, R149).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -9,10 +10,11 @@ use pando_proto::Errno;
 
 use super::audience::{Audience, is_implicit, is_private};
 use super::deletion::Deletion;
-use super::place::{Entries, Entry, PARALLEL_PLACES, Place};
+use super::place::{Entries, Entry, PARALLEL_PLACES, Place, names_of};
 use super::plan::{Folder, refusal};
 use super::preview::{PlannedEntry, RestoreChoice};
 use super::restore::RestoreOptions;
+use super::selection::Selection;
 use crate::Result;
 
 /// The mode of a directory whose twins were private to different users.
@@ -24,7 +26,7 @@ type Order = (i64, i64);
 /// Returns the earlier directories that join the `top` of a restore, with their entries. Only the path of an S3 prefix has any.
 ///
 /// `removals` are those of this path, in the order of time. Of the other directories, `left_out` gets the last one for
-/// each reason.
+/// each reason and each path.
 pub(super) async fn find_earlier(
     top: &Place,
     deletion: &Deletion,
@@ -38,32 +40,57 @@ pub(super) async fn find_earlier(
         return Ok(Vec::new());
     }
     let mut places = Vec::new();
-    let mut reasons = Vec::new();
     for (place, entry) in removals.iter().rev().filter(|(_, entry)| entry.is_dir() && entry.key != anchor.key) {
-        // The restore does not bring the directories above an earlier one back, so they would protect nothing.
-        let mut parents = place.below.iter().rev().map(|above| &**above).zip(place.path.ancestors());
-        let private_parent =
-            parents.find(|(above, _)| is_private(&above.attr) && top.below.iter().all(|own| own.key != above.key));
-        let is_of_deletion = entry.is_prefix() || deletion.is_by_time || entry.process() == anchor.process();
-        let reason = if entry.key.removed_at < deletion.start() {
-            RestoreChoice::Older
+        let itself = |reason| PlannedEntry::of(top.path.clone(), entry, reason);
+        let planned = if entry.key.removed_at < deletion.start() {
+            itself(RestoreChoice::Older)
         } else if entry.is_forbidden {
-            RestoreChoice::Forbidden
-        } else if !is_of_deletion || private_parent.is_some() {
-            RestoreChoice::Separate
-        } else {
+            itself(RestoreChoice::Forbidden)
+        } else if let Some(parent) = find_private_parent(place, top).await? {
+            parent
+        } else if entry.is_prefix() || deletion.includes(entry) {
             places.push(place.enter(entry));
             continue;
+        } else {
+            itself(RestoreChoice::Separate)
         };
-        if !reasons.contains(&reason) {
-            reasons.push(reason);
-            // The list names the path whose restore brings the entries.
-            let (entry, path) = private_parent.unwrap_or((entry, &top.path));
-            left_out.push(PlannedEntry::of(path.to_owned(), entry, reason));
+        if !left_out.iter().any(|known| known.choice == planned.choice && known.path == planned.path) {
+            left_out.push(planned);
         }
     }
     let read = async |place: Place| place.entries(None).await.map(|entries| (place, entries));
     stream::iter(places).map(read).buffered(PARALLEL_PLACES).try_collect().await
+}
+
+/// Returns a removed directory at or above `place` that keeps out more users than the one with its path above `top`.
+///
+/// The restore does not bring that directory back, so it would protect nothing.
+async fn find_private_parent(place: &Place, top: &Place) -> Result<Option<PlannedEntry>> {
+    for parent in successors(Some(place.clone()), Place::leave) {
+        let Some(removal) = parent.below.last() else { break };
+        if !is_private(&removal.attr) || top.below.iter().any(|own| own.key == removal.key) {
+            continue;
+        }
+        let successor = match successors(Some(top.clone()), Place::leave).find(|own| own.path == parent.path) {
+            Some(own) => Some(own),
+            None => Place::living(top.dir.client(), &names_of(&parent.path)?).await?,
+        };
+        let is_protected = match successor {
+            Some(successor) => Audience::of(&successor).await?.is_within(&Audience::of(&parent).await?),
+            None => false,
+        };
+        if !is_protected {
+            return Ok(Some(PlannedEntry::of(parent.path.clone(), removal, RestoreChoice::Separate)));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the earlier directories that come back. A prefix of another deletion needs a chosen entry for that.
+pub(super) fn chosen(mut earlier: Vec<Place>, deletion: &Deletion, selection: &Selection) -> Vec<Place> {
+    let has_entries = |dir: &Entry| selection.removed.get(&dir.key.ino).is_some_and(|it| !it.entries.is_empty());
+    earlier.retain(|place| place.below.last().is_some_and(|dir| deletion.includes(dir) || has_entries(dir)));
+    earlier
 }
 
 /// Makes one directory of all folders with the same path, in which each name has its last removal. Returns the names
@@ -78,6 +105,7 @@ pub(super) async fn join(folders: &mut [Folder], options: &RestoreOptions) -> Re
     by_path.retain(|_, twins| twins.len() > 1);
     for twins in by_path.values() {
         let model = choose_attributes(folders, twins, options).await?;
+        keep_last_key(folders, twins, model);
         lead_by_first(folders, twins, model);
         keep_last_files(folders, twins);
     }
@@ -120,7 +148,7 @@ async fn choose_attributes(folders: &mut [Folder], twins: &[usize], options: &Re
 
     if let Some(living) = staying.first().map(|at| &folders[*at].source)
         && !options.merges
-        && !is_allowed(&Audience::of_living(living).await?)
+        && !is_allowed(&Audience::of(living).await?)
     {
         let text = "exists, and more users may read it than the deleted directory: restore `--to` another path, or \
                     `--merge` into it";
@@ -134,7 +162,20 @@ async fn choose_attributes(folders: &mut [Folder], twins: &[usize], options: &Re
     attr.uid = source.dir.client().caller().map_or(0, |caller| caller.uid);
     attr.mode = OWNER_ONLY_MODE;
     attr.mode_with_acl = None;
+    folders[twins[0]].is_for_caller = true;
     Ok(*last_private)
+}
+
+/// Lets the directory be the last S3 key among its twins, although it gets the permissions of the twin `model`.
+fn keep_last_key(folders: &mut [Folder], twins: &[usize], model: usize) {
+    let is_key = |at: &usize| folders[*at].attr.digest.is_some() && !is_implicit(&folders[*at].attr);
+    let order = |at: &usize| (folders[*at].is_alive, folders[*at].removal.as_ref().map(|removal| removal.order()));
+    if let Some(key) = twins.iter().copied().filter(is_key).max_by_key(order)
+        && key != model
+    {
+        folders[model].attr.digest = folders[key].attr.digest;
+        folders[twins[0]].key = Some(folders[key].source.clone());
+    }
 }
 
 /// Lets the first twin stand for the directory, with the attributes of the twin `model`.
