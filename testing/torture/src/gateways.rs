@@ -74,6 +74,21 @@ impl Client {
 
     /// Returns the status and the body of an answer, or `None` for a failure that a fault can explain.
     fn call(&mut self, method: &str, path: &str, body: &[u8]) -> anyhow::Result<Option<(u16, Vec<u8>)>> {
+        let address = ADDRESSES[self.roll() as usize % ADDRESSES.len()];
+        self.call_at(address, method, path, body)
+    }
+
+    /// Waits until a gateway has a session and a connection to a rank.
+    fn wait_for_gateway(&self, address: &str) -> anyhow::Result<()> {
+        let began = Instant::now();
+        while self.call_at(address, "GET", "bucket/missing", &[])?.is_none() {
+            ensure!(began.elapsed() < TIMEOUT, "the gateway at {address} does not answer");
+            std::thread::sleep(PAUSE);
+        }
+        Ok(())
+    }
+
+    fn call_at(&self, address: &str, method: &str, path: &str, body: &[u8]) -> anyhow::Result<Option<(u16, Vec<u8>)>> {
         std::fs::write(&self.body, body)?;
         let mut curl = child_command("curl", None);
         curl.args(["--silent", "--noproxy", "*", "--max-time", "100", "--write-out", "%{stderr}%{http_code}"]);
@@ -84,7 +99,7 @@ impl Client {
             "--data-binary",
             &format!("@{}", self.body.display()),
         ]);
-        let output = curl.arg(format!("http://{}/{path}", ADDRESSES[self.roll() as usize % 2])).output()?;
+        let output = curl.arg(format!("http://{address}/{path}")).output()?;
         let text = String::from_utf8_lossy(&output.stdout);
         let is_excused = ["ServiceUnavailable", "StorageFull", "QuotaExceeded"].iter().any(|code| text.contains(code));
         match String::from_utf8_lossy(&output.stderr).parse().context("curl does not run: install it")? {
@@ -264,6 +279,8 @@ impl Gateways {
     /// Checks all keys in a healthy cluster. Returns the number of the calls that have succeeded so far.
     pub fn check(&mut self, cluster: &Cluster) -> anyhow::Result<u64> {
         ensure!(!self.running.iter().flatten().any(Program::has_ended), "a gateway has ended: see its log");
+        // Only a rank that has a connection of the gateway notices the kill, and ends the session soon.
+        ADDRESSES.into_iter().try_for_each(|address| self.clients[0].lock().wait_for_gateway(address))?;
         self.checks += 1;
         self.restart(self.checks % ADDRESSES.len(), cluster)?;
         let mounts = cluster.mount_points();
