@@ -32,13 +32,13 @@ def delete_private_directory(bucket, key, uid=7, kind="key"):
 
 def make_team(cluster, bucket, tmp_path, acl):
     cluster.pando("setting", "set", "acl", "on")
-    (tmp_path / "team").mkdir()
+    (tmp_path / "team").mkdir(exist_ok=True)
     run("setfacl", "-m", acl, tmp_path / "team")
     cluster.pando("put", "-rp", tmp_path / "team", bucket.path)
 
 
 def member_of(cluster, gateway, bucket, uid):
-    key = cluster.add_key(f"{bucket.name}-{uid}", "--rw", user=f"{uid}:{uid}")
+    key = cluster.add_key(f"{bucket.name}-{uid}", "--rw", user=f"{uid}:{uid},100")
     wait_for(lambda: gateway.call("HEAD", f"/{bucket.name}", key=key) == b"")
     return bucket.through(gateway.client(key))
 
@@ -144,6 +144,18 @@ def test_the_prefixes_of_a_team_come_back_for_the_team(cluster, gateway, bucket,
     assert {f"{prefix}first", f"{prefix}second"} <= set(member.listed(Prefix=prefix))
 
 
+@pytest.mark.parametrize("is_alive", [False, True])
+def test_the_prefixes_of_a_group_come_back_for_the_group(cluster, gateway, bucket, tmp_path, is_alive):
+    make_team(cluster, bucket, tmp_path, "g:100:rwx,d:g:100:rwx,d:o::-")
+    first, second = (member_of(cluster, gateway, bucket, uid) for uid in [7, 8])
+    put_and_delete(first, "team/d/first")
+    if is_alive:
+        second.put("team/d/kept")
+    put_and_delete(second, "team/d/second")
+    cluster.pando("trash", "restore", f"{bucket.path}/team/d")
+    assert {"team/d/first", "team/d/second"} <= set(first.listed(Prefix="team/d/"))
+
+
 @pytest.mark.parametrize("acl", ["d:u:9:rwx", "d:g::rx"])
 def test_a_default_acl_gives_no_prefix_to_a_user_whom_it_keeps_out(cluster, gateway, bucket, tmp_path, acl):
     make_team(cluster, bucket, tmp_path, f"u:7:rwx,u:8:rwx,d:o::-,{acl}")
@@ -177,14 +189,36 @@ def test_private_keys_reach_a_public_living_directory_only_by_a_merge(cluster, b
     assert bucket.listed(Prefix="d/") == ["d/kept", "d/lock", "d/secret"]
 
 
-def test_no_prefix_leaves_its_private_parent(cluster, bucket):
+@pytest.mark.parametrize("parent", ["removed", "living", "elsewhere"])
+def test_no_prefix_leaves_its_private_parent(cluster, bucket, parent):
     delete_private_directory(bucket, "d/e/secret")
-    put_and_delete(bucket, "d/e/lock")
+    if parent == "removed":
+        put_and_delete(bucket, "d/e/lock")
+    else:
+        delete_private_directory(bucket, "d/e/lock")
     restore = ["--json", "trash", "restore", f"{bucket.path}/d/e"]
+    if parent != "removed":
+        (bucket.dir / ("d" if parent == "living" else "copy")).mkdir(0o755)
+    if parent == "elsewhere":
+        restore.append(f"--to={bucket.path}/copy/e")
     plan = map(json.loads, cluster.pando(*restore, "--dry-run").splitlines())
     assert [it["path"] for it in plan if it.get("choice") == "separate"] == [f"{bucket.path}/d"]
     cluster.pando(*restore)
-    assert bucket.listed() == ["d/e/lock"]
+    assert [key.split("/", 1)[1] for key in bucket.listed()] == ["e/lock"]
+
+
+def test_a_user_restores_his_prefix_below_a_parent_that_he_may_only_search(cluster, gateway, bucket, tmp_path):
+    user = member_of(cluster, gateway, bucket, 8)
+    for key in ["first", "second"]:
+        make_team(cluster, bucket, tmp_path, "u:8:x,o::-")
+        bucket.put("team/d/")
+        os.chown(bucket.dir / "team/d", 8, 8)
+        put_and_delete(user, f"team/d/{key}")
+        if key == "first":
+            bucket.delete_object(Key="team/d/")
+            bucket.delete_object(Key="team/")
+    cluster.pando("trash", "restore", "--uid=8", "--gid=8", f"{bucket.path}/team/d")
+    assert bucket.listed() == ["team/d/", "team/d/second"]
 
 
 @pytest.mark.parametrize(("flag", "top"), [("--merge", "a"), ("--to={}/copy", "copy/a")])

@@ -32,9 +32,9 @@ pub(super) struct Audience {
     /// With an ACL, these bits allow nobody more than the ACL does (R101).
     look_bits: u32,
     acl: Option<Bytes>,
-    /// A put has made the directory below a default ACL. Its owner is just the member of a team who came first.
+    /// A put has made the directory, and it has an ACL or a default ACL. In a team, its owner is just who came first.
     has_any_owner: bool,
-    /// The owning group has all permissions.
+    /// The mode gives the owning group all permissions. An access ACL may narrow that mode (R101).
     is_of_whole_group: bool,
 }
 
@@ -73,22 +73,26 @@ impl Audience {
         Ok(Self::new(attr, acl.map(|acl| acl.value)))
     }
 
-    /// Returns true if a user with this group has all permissions without being the owner.
-    fn has_member(&self, uid: u32, gid: u32) -> bool {
-        let entries = acl::entries(self.acl.as_deref().unwrap_or_default());
-        let find = |tag, id| entries.clone().find(|entry| entry.tag == tag && (!entry.is_named() || entry.id == id));
+    /// Returns true if the owner of another directory seems to have all permissions here without being the owner.
+    ///
+    /// Nobody knows the groups of an owner. So each named group counts, and so does a group that both directories have.
+    fn has_as_member(&self, other: &Self) -> bool {
+        let has_same_group = self.gid == other.gid;
+        let Some(value) = &self.acl else { return other.uid == 0 || has_same_group && self.is_of_whole_group };
         let has_all = |entry: acl::Entry| entry.permissions == ALL_BITS;
-        // The entry of a user decides alone. The mask limits each named entry.
-        let own_entry = find(Tag::User, uid);
-        let is_named =
-            own_entry.or(find(Tag::Group, gid)).is_some_and(has_all) && find(Tag::Mask, 0).is_some_and(has_all);
-        uid == 0 || is_named || own_entry.is_none() && gid == self.gid && self.is_of_whole_group
+        let is_group = |entry: &acl::Entry| entry.tag == Tag::Group || entry.tag == Tag::OwningGroup && has_same_group;
+        // The entry of a user decides alone. The mask limits that entry, and those of the groups.
+        let is_named = match acl::entries(value).find(|entry| entry.tag == Tag::User && entry.id == other.uid) {
+            Some(own) => has_all(own),
+            None => acl::entries(value).filter(is_group).any(has_all),
+        };
+        other.uid == 0 || is_named && acl::entries(value).filter(|entry| entry.tag == Tag::Mask).all(has_all)
     }
 
     /// Returns true if each user of this audience belongs to the other one.
     pub fn is_within(&self, other: &Self) -> bool {
         let has_same_permissions = self.acl == other.acl && self.look_bits == other.look_bits;
-        if has_same_permissions && other.has_any_owner && other.has_member(self.uid, self.gid) {
+        if has_same_permissions && other.has_any_owner && other.has_as_member(self) {
             return true;
         }
         let is_only_for_owner = self.acl.is_none() && self.look_bits == 0;
@@ -129,16 +133,19 @@ mod tests {
         let mask = entry(Tag::Mask, 0, 7);
         for (first_gid, mode, entries, expected) in [
             (7, 0o750, vec![entry(Tag::User, 8, 7), mask], true),
-            (7, 0o750, vec![entry(Tag::Group, 8, 7), mask], true),
+            (7, 0o750, vec![entry(Tag::Group, 100, 7), mask], true),
+            (8, 0o750, vec![entry(Tag::User, 9, 5), entry(Tag::OwningGroup, 0, 7), mask], true),
+            (7, 0o750, vec![entry(Tag::User, 9, 5), entry(Tag::OwningGroup, 0, 7), mask], false),
             (8, 0o770, vec![], true),
             (8, 0o750, vec![], false),
             (7, 0o770, vec![], false),
             (7, 0o750, vec![entry(Tag::User, 9, 7), mask], false),
             (7, 0o700, vec![entry(Tag::User, 8, 7), entry(Tag::Mask, 0, 0)], false),
-            (8, 0o770, vec![entry(Tag::User, 8, 0), entry(Tag::Group, 8, 7), mask], false),
+            (8, 0o700, vec![entry(Tag::User, 8, 0), entry(Tag::Group, 8, 7), mask], false),
         ] {
+            let value = (!entries.is_empty()).then(|| acl::Acl(entries.clone()).encode());
             let attr = Attr { mode, mode_with_acl: Some(mode), digest: Some(Digest::IMPLICIT), ..Attr::default() };
-            let prefix = |uid, gid| Audience::new(&Attr { uid, gid, ..attr }, Some(acl::Acl(entries.clone()).encode()));
+            let prefix = |uid, gid| Audience::new(&Attr { uid, gid, ..attr }, value.clone());
             assert_eq!(prefix(8, 8).is_within(&prefix(7, first_gid)), expected, "{first_gid} {mode:o} {entries:?}");
         }
     }

@@ -160,7 +160,8 @@ impl<'a> Plan<'a> {
             (Some((living, anchor)), _) => {
                 let deletion = deletion_of(anchor);
                 let start = deletion.start();
-                let mut prefixes = twins::find_earlier(&living, &deletion, &removals, &mut plan.left_out).await?;
+                let mut prefixes =
+                    twins::find_earlier(&living, &deletion, &removals, options, &mut plan.left_out).await?;
                 of_others.extend(remove_others(&mut prefixes, own_uid));
                 plan.outcome.of_others = of_others.iter().filter(|removed_at| **removed_at >= start).count() as u64;
                 let places = Vec::from_iter(prefixes.iter().map(|(place, _)| place.clone()));
@@ -177,7 +178,7 @@ impl<'a> Plan<'a> {
                 let mut tops = Vec::new();
                 let mut places = Vec::new();
                 if let Some(content) = content {
-                    tops = twins::find_earlier(&content, &deletion, &removals, &mut plan.left_out).await?;
+                    tops = twins::find_earlier(&content, &deletion, &removals, options, &mut plan.left_out).await?;
                     places.extend(tops.iter().map(|(place, _)| place.clone()));
                     let entries = content.entries(None).await?;
                     tops.push((content, entries));

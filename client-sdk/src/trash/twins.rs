@@ -31,6 +31,7 @@ pub(super) async fn find_earlier(
     top: &Place,
     deletion: &Deletion,
     removals: &[(Place, Entry)],
+    options: &RestoreOptions,
     left_out: &mut Vec<PlannedEntry>,
 ) -> Result<Vec<(Place, Entries)>> {
     let anchor = &deletion.anchors[0];
@@ -46,7 +47,7 @@ pub(super) async fn find_earlier(
             itself(RestoreChoice::Older)
         } else if entry.is_forbidden {
             itself(RestoreChoice::Forbidden)
-        } else if let Some(parent) = find_private_parent(place, top).await? {
+        } else if let Some(parent) = find_private_parent(place, top, options).await? {
             parent
         } else if entry.is_prefix() || deletion.includes(entry) {
             places.push(place.enter(entry));
@@ -62,28 +63,34 @@ pub(super) async fn find_earlier(
     stream::iter(places).map(read).buffered(PARALLEL_PLACES).try_collect().await
 }
 
-/// Returns a removed directory at or above `place` that keeps out more users than the one with its path above `top`.
+/// Returns a removed directory at or above `place` that keeps out more users than the directory in its place will.
 ///
 /// The restore does not bring that directory back, so it would protect nothing.
-async fn find_private_parent(place: &Place, top: &Place) -> Result<Option<PlannedEntry>> {
+async fn find_private_parent(place: &Place, top: &Place, options: &RestoreOptions) -> Result<Option<PlannedEntry>> {
     for parent in successors(Some(place.clone()), Place::leave) {
         let Some(removal) = parent.below.last() else { break };
         if !is_private(&removal.attr) || top.below.iter().any(|own| own.key == removal.key) {
             continue;
         }
-        let successor = match successors(Some(top.clone()), Place::leave).find(|own| own.path == parent.path) {
-            Some(own) => Some(own),
-            None => Place::living(top.dir.client(), &names_of(&parent.path)?).await?,
-        };
-        let is_protected = match successor {
-            Some(successor) => Audience::of(&successor).await?.is_within(&Audience::of(&parent).await?),
-            None => false,
-        };
-        if !is_protected {
+        // A copy in another place gets none of the parents.
+        if options.to.is_some() || !has_private_successor(&parent, top).await? {
             return Ok(Some(PlannedEntry::of(parent.path.clone(), removal, RestoreChoice::Separate)));
         }
     }
     Ok(None)
+}
+
+/// Returns true if the directory that has the path of a removed `parent` after the restore of `top` adds no user.
+async fn has_private_successor(parent: &Place, top: &Place) -> Result<bool> {
+    // A restore uses a living parent, and copies a removed one only without that.
+    let living = Place::living(top.dir.client(), &names_of(&parent.path)?).await?;
+    let removed = || successors(Some(top.clone()), Place::leave).find(|own| own.path == parent.path);
+    let Some(successor) = living.or_else(removed) else { return Ok(false) };
+    // The caller cannot read the ACL of a removed directory that he may only search.
+    if [parent, &successor].iter().any(|dir| dir.below.last().is_some_and(|removal| removal.is_forbidden)) {
+        return Ok(false);
+    }
+    Ok(Audience::of(&successor).await?.is_within(&Audience::of(parent).await?))
 }
 
 /// Returns the earlier directories that come back. A prefix of another deletion needs a chosen entry for that.
@@ -166,12 +173,13 @@ async fn choose_attributes(folders: &mut [Folder], twins: &[usize], options: &Re
     Ok(*last_private)
 }
 
-/// Lets the directory be the last S3 key among its twins, although it gets the permissions of the twin `model`.
+/// Lets the directory be the last S3 key among its twins, if that was removed. It gets the permissions of the twin `model`.
 fn keep_last_key(folders: &mut [Folder], twins: &[usize], model: usize) {
     let is_key = |at: &usize| folders[*at].attr.digest.is_some() && !is_implicit(&folders[*at].attr);
     let order = |at: &usize| (folders[*at].is_alive, folders[*at].removal.as_ref().map(|removal| removal.order()));
     if let Some(key) = twins.iter().copied().filter(is_key).max_by_key(order)
         && key != model
+        && !folders[key].is_alive
     {
         folders[model].attr.digest = folders[key].attr.digest;
         folders[twins[0]].key = Some(folders[key].source.clone());
