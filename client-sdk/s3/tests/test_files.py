@@ -155,3 +155,10 @@ def test_new_metadata_reach_no_other_hard_link(bucket):
     assert [bucket.head_object(Key=key)["Metadata"] for key in ["f", "link"]] == [{"a": "b"}, {}]
     with refused("PreconditionFailed"):
         bucket.put("f", IfNoneMatch=f"W/{etag}")
+
+
+def test_one_request_deletes_directories_of_a_mount_with_their_keys(bucket):
+    (bucket.dir / "d/e").mkdir(parents=True)
+    bucket.put("d/e/x")
+    bucket.delete_objects(Delete={"Objects": [{"Key": key} for key in ["d/", "d/e/", "d/e/x"]]})
+    assert os.listdir(bucket.dir) == []

@@ -1,5 +1,6 @@
 //! The calls for single objects.
 
+use std::collections::BTreeMap;
 use std::ops;
 use std::sync::LazyLock;
 
@@ -234,7 +235,14 @@ pub(super) async fn delete_objects(call: &mut Call, input: DeleteObjectsInput) -
         return Err(Code::MalformedXML.because("one request deletes up to 1,000 keys"));
     }
     let delete = |object| async move { (delete_listed(bucket, &object).await, object) };
-    let mut outcomes = stream::iter(input.delete.objects).map(delete).buffered(PARALLEL_DELETES);
+    // Only an empty directory can go. So the files come first, and then the directories from the bottom up.
+    let mut stages = BTreeMap::<usize, Vec<ObjectIdentifier>>::new();
+    for object in input.delete.objects {
+        let depth = if object.key.ends_with('/') { object.key.matches('/').count() } else { usize::MAX };
+        stages.entry(depth).or_default().push(object);
+    }
+    let delete_stage = |objects| stream::iter(objects).map(delete).buffered(PARALLEL_DELETES);
+    let mut outcomes = stream::iter(stages.into_values().rev()).flat_map(delete_stage);
     let mut output = DeleteObjectsOutput::default();
     while let Some((outcome, ObjectIdentifier { key, version_id, .. })) = outcomes.next().await {
         let key = Some(key);
