@@ -5,7 +5,7 @@ import os
 
 import pytest
 
-from rig import run, wait_for
+from rig import refused, run, wait_for
 
 
 @pytest.fixture(autouse=True)
@@ -91,7 +91,8 @@ def test_a_restore_gives_each_path_its_last_kind_and_its_last_mode(cluster, buck
     for key in ["d/secret", "d/"]:
         bucket.delete_object(Key=key)
     cluster.pando("quota", "set", bucket.path, "--files=15")
-    assert "no part of this deletion" in cluster.pando("trash", "restore", bucket.path)
+    # These are the prefixes `a/` and `d/a/`, and the object `b`.
+    assert json.loads(cluster.pando("--json", "trash", "restore", bucket.path))["separate"] == 3
     assert bucket.listed() == ["a", "b/x", "d/a", "d/lock", "d/secret"]
     assert (bucket.dir / "d").stat().st_mode & 0o777 == 0o700
 
@@ -154,6 +155,40 @@ def test_the_prefixes_of_a_group_come_back_for_the_group(cluster, gateway, bucke
     put_and_delete(second, "team/d/second")
     cluster.pando("trash", "restore", f"{bucket.path}/team/d")
     assert {"team/d/first", "team/d/second"} <= set(first.listed(Prefix="team/d/"))
+
+
+def test_a_user_gets_no_outdated_key_of_another_member(cluster, gateway, bucket, tmp_path):
+    make_team(cluster, bucket, tmp_path, "g:100:rwx,d:g:100:rwx,d:o::-")
+    other = member_of(cluster, gateway, bucket, 8)
+    for body in [b"old", b"new"]:
+        other.put("team/d/f", body)
+        other.delete_object(Key="team/d/f")
+        other.put(f"team/d/after-{body.decode()}")
+    restore = ["--json", "trash", "restore", "--uid=7", "--gid=100", "--merge"]
+    done = json.loads(cluster.pando(*restore, f"{bucket.path}/team/d"))
+    assert (done["files"], done["of_others"]) == (0, 2)
+    cluster.pando(*restore, f"{bucket.path}/team/d/f")
+    assert bucket.get("team/d/f") == b"new"
+
+
+def test_a_directory_that_a_member_restores_still_passes_its_group_on(cluster, gateway, bucket):
+    os.chown(bucket.dir, 0, 100)
+    bucket.dir.chmod(0o2775)
+    put_and_delete(member_of(cluster, gateway, bucket, 8), "d/f")
+    cluster.pando("trash", "restore", "--uid=7", "--gid=100", f"{bucket.path}/d")
+    member_of(cluster, gateway, bucket, 7).put("d/new")
+    assert (bucket.dir / "d/new").stat().st_gid == 100
+
+
+@pytest.mark.parametrize("named", ["", ",d:u:9:rx"])
+def test_a_copy_with_another_group_does_not_open_to_that_group(cluster, gateway, bucket, tmp_path, named):
+    make_team(cluster, bucket, tmp_path, f"o::rwx,d:g::rx,d:o::-{named}")
+    owner, stranger, reader = (member_of(cluster, gateway, bucket, uid) for uid in [7, 8, 9])
+    put_and_delete(owner, "team/f")
+    cluster.pando("trash", "restore", "--uid=7", "--gid=100", f"{bucket.path}/team/f")
+    assert (reader if named else owner).get("team/f") == b""
+    with refused("AccessDenied"):
+        stranger.get("team/f")
 
 
 @pytest.mark.parametrize("acl", ["d:u:9:rwx", "d:g::rx"])

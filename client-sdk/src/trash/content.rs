@@ -25,6 +25,9 @@ const PARALLEL_OBJECTS: usize = 4;
 pub(super) const FILLING_MODE: u32 = 0o1600;
 /// The mode bits that a copy keeps if it has another owner, as with `cp -p`.
 const HARMLESS_MODE: u32 = 0o1777;
+/// On a directory, this bit only passes the group on to new entries.
+const SETGID_BIT: u32 = 0o2000;
+const GROUP_BITS: u32 = 0o070;
 /// A change of the owner removes this attribute.
 const CAPABILITY_XATTR: &[u8] = b"security.capability";
 
@@ -190,6 +193,16 @@ pub(super) async fn prepare(client: &Client, inode: &Checked, created: &Metadata
     Ok(())
 }
 
+/// Returns an ACL whose owning group has only permissions that all other users have too.
+fn without_own_group(value: &[u8]) -> acl::Acl {
+    let of_others = acl::entries(value).find(|entry| entry.tag == acl::Tag::Other).map_or(0, |entry| entry.permissions);
+    let narrow = |entry: acl::Entry| match entry.tag {
+        acl::Tag::OwningGroup => acl::Entry { permissions: entry.permissions & of_others, ..entry },
+        _ => entry,
+    };
+    acl::Acl(acl::entries(value).map(narrow).collect())
+}
+
 /// Gives a copy the attributes of its original. Returns false if the caller may not give it to the old owner.
 pub(super) async fn set_attributes(client: &Client, inode: &Checked, attr: &Attr, xattrs: &[Xattr]) -> Result<bool> {
     let set_xattr = async |xattr: &Xattr| match client
@@ -205,7 +218,7 @@ pub(super) async fn set_attributes(client: &Client, inode: &Checked, attr: &Attr
     let keeps_acls = client.map().allows_acls() && xattrs.iter().any(|xattr| acl::XATTRS.contains(&&xattr.name[..]));
     first.retain(|xattr| keeps_acls || !acl::XATTRS.contains(&&xattr.name[..]));
     first.sort_by_key(|xattr| xattr.name == acl::ACCESS_XATTR);
-    for xattr in first {
+    for xattr in &first {
         set_xattr(xattr).await?;
     }
     let mode = attr.mode_with_acl.filter(|_| keeps_acls).unwrap_or(attr.mode);
@@ -219,10 +232,21 @@ pub(super) async fn set_attributes(client: &Client, inode: &Checked, attr: &Attr
     let is_refused = |outcome: &Result<()>| outcome.as_ref().is_err_and(|error| error.errno() == Errno::EPERM);
     let mut outcome = set(Some(attr.uid), Some(attr.gid), mode).await;
     let has_owner = !is_refused(&outcome);
-    for gid in [Some(attr.gid), None] {
-        if is_refused(&outcome) {
-            outcome = set(None, gid, mode.map(|mode| mode & HARMLESS_MODE)).await;
+    if is_refused(&outcome) {
+        let kept_bits = if attr.kind() == FileKind::Directory { HARMLESS_MODE | SETGID_BIT } else { HARMLESS_MODE };
+        outcome = set(None, Some(attr.gid), mode.map(|mode| mode & kept_bits)).await;
+    }
+    // The copy has another group now. That gets no more than all other users.
+    if is_refused(&outcome) {
+        let mut is_group_in_mode = true;
+        if let Some(xattr) = first.iter().find(|xattr| xattr.name == acl::ACCESS_XATTR) {
+            let narrowed = without_own_group(&xattr.value);
+            // With a mask, the mode shows that instead of the owning group.
+            is_group_in_mode = !narrowed.is_extended();
+            set_xattr(&Xattr { name: xattr.name.clone(), value: narrowed.encode() }).await?;
         }
+        let lost_bits = |mode: u32| if is_group_in_mode { GROUP_BITS & !(mode << 3) } else { 0 };
+        outcome = set(None, None, mode.map(|mode| mode & HARMLESS_MODE & !lost_bits(mode))).await;
     }
     outcome?;
     for xattr in last {

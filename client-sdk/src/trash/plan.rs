@@ -139,18 +139,24 @@ impl<'a> Plan<'a> {
             Some(living) => living.walk().await?,
             None => Vec::new(),
         };
-        // In a shared directory, a user means only his own files.
-        let own_uid = client.caller().map_or(0, |caller| caller.uid);
-        let mut of_others = remove_others(&mut below, own_uid);
         let since = i64::try_from(options.since.as_nanos()).unwrap_or(i64::MAX);
         let is_by_time = options.of_all_programs || options.since != DEFAULT_SINCE;
-        let in_living = below.iter().flat_map(|(_, entries)| &entries.list);
-        let last_below = if is_by_time { in_living.max_by_key(|it| it.order()) } else { find_anchor(in_living) };
         // A program that is still busy may have made the directory again, and may remove its temporary files there.
         let is_later = |last: &&Entry| {
             removal.as_ref().is_none_or(|(_, own)| last.order() >= own.order() && (is_by_time || last.is_deliberate()))
         };
-        let last_below = last_below.filter(is_later).cloned();
+        let last_in = |dirs: &[(Place, Entries)]| {
+            let entries = dirs.iter().flat_map(|(_, entries)| &entries.list);
+            let last = if is_by_time { entries.max_by_key(|it| it.order()) } else { find_anchor(entries) };
+            last.filter(is_later).cloned()
+        };
+        // An earlier S3 prefix may have outdated contents of the keys that others have deleted in the living one.
+        let is_prefix = removal.as_ref().is_some_and(|(_, entry)| entry.is_prefix());
+        let last_of_all = if is_prefix { last_in(&below) } else { None };
+        // In a shared directory, a user means only his own files.
+        let own_uid = client.caller().map_or(0, |caller| caller.uid);
+        let mut of_others = remove_others(&mut below, own_uid);
+        let last_below = last_in(&below).or(last_of_all);
         let deletion_of =
             |anchor: Entry| Deletion { is_by_time: is_by_time || anchor.was_replaced(), anchors: vec![anchor], since };
         let destination = options.to.as_deref().unwrap_or(path).to_owned();
@@ -163,7 +169,6 @@ impl<'a> Plan<'a> {
                 let mut prefixes =
                     twins::find_earlier(&living, &deletion, &removals, options, &mut plan.left_out).await?;
                 of_others.extend(remove_others(&mut prefixes, own_uid));
-                plan.outcome.of_others = of_others.iter().filter(|removed_at| **removed_at >= start).count() as u64;
                 let places = Vec::from_iter(prefixes.iter().map(|(place, _)| place.clone()));
                 below.extend(prefixes);
                 let mut selection = Selection::make(deletion.clone(), below).await?;
@@ -193,6 +198,7 @@ impl<'a> Plan<'a> {
                 return Err(refusal(Errno::ENOENT, text, path));
             }
         };
+        plan.outcome.of_others = of_others.iter().filter(|removed_at| **removed_at >= start).count() as u64;
         plan.add_removed_trees(selection, start);
         plan.left_out.extend(twins::join(&mut plan.folders, options).await?);
         if options.to.is_some() {

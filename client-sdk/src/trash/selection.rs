@@ -61,7 +61,7 @@ fn decisive<'a>((entries, verdicts): (&'a [Entry], &[Verdict])) -> Option<(&'a E
 /// Returns the removals of a name that count. Most names have only the decisive one.
 ///
 /// An S3 prefix comes and goes by itself. So each further directory with its name counts if the deletion has removed it.
-/// Of the others, the last one counts for the list of what is left out.
+/// Of the others, the last one counts for the list of what is left out. So does a file that a directory has followed.
 fn counted<'a>((entries, verdicts): (&'a [Entry], &'a [Verdict])) -> impl Iterator<Item = (&'a Entry, Verdict)> {
     let last = decisive((entries, verdicts));
     let mut further = Vec::new();
@@ -70,6 +70,10 @@ fn counted<'a>((entries, verdicts): (&'a [Entry], &'a [Verdict])) -> impl Iterat
         && entries.iter().any(Entry::is_prefix)
     {
         let judged = entries.iter().zip(verdicts.iter().copied());
+        if last.is_dir() {
+            let files = judged.clone().filter(|(entry, verdict)| !entry.is_dir() && verdict.is_chosen());
+            further.extend(files.max_by_key(|(entry, _)| entry.order()));
+        }
         let dirs = judged.filter(|(entry, _)| entry.is_dir() && entry.key != last.key);
         further.extend(dirs.clone().filter(|(_, verdict)| verdict.is_chosen()));
         further.extend(dirs.filter(|(_, verdict)| !verdict.is_chosen()).max_by_key(|(entry, _)| entry.order()));
