@@ -171,6 +171,39 @@ def test_a_user_gets_no_outdated_key_of_another_member(cluster, gateway, bucket,
     assert bucket.get("team/d/f") == b"new"
 
 
+def test_a_later_delete_of_another_member_hides_no_key_of_a_user(cluster, gateway, bucket, tmp_path):
+    make_team(cluster, bucket, tmp_path, "g:100:rwx,d:g:100:rwx,d:o::-")
+    user, other = (member_of(cluster, gateway, bucket, uid) for uid in [7, 8])
+    user.put("team/d/")
+    put_and_delete(user, "team/d/own")
+    user.delete_object(Key="team/d/")
+    other.put("team/d/kept")
+    put_and_delete(other, "team/d/lock")
+    plan = cluster.pando("--json", "trash", "restore", "--uid=7", "--gid=100", "-n", "--since=0s", f"{bucket.path}/team/d")
+    # Without any time, only the last removal of the user is recent. That is the prefix, so the list reaches its key.
+    assert [it["path"] for it in map(json.loads, plan.splitlines()) if "choice" in it] == [f"{bucket.path}/team/d/own"]
+
+
+def test_a_stranger_does_not_become_the_owner_of_a_prefix_of_a_team(cluster, gateway, bucket, tmp_path):
+    make_team(cluster, bucket, tmp_path, "u:7:rwx,u:9:rwx,d:g:200:rwx,d:g::-,d:o::-")
+    member, stranger = (member_of(cluster, gateway, bucket, uid) for uid in [7, 9])
+    put_and_delete(member, "team/d/secret")
+    put_and_delete(stranger, "team/d/lock")
+    cluster.pando("trash", "restore", f"{bucket.path}/team/d")
+    with refused("AccessDenied"):
+        stranger.listed(Prefix="team/d/")
+
+
+def test_an_object_before_a_prefix_does_not_stop_a_restore(cluster, bucket):
+    bucket.put("d/last")
+    put_and_delete(bucket, "d/b", "d/b/x")
+    bucket.delete_object(Key="d/last")
+    bucket.put("d/b/kept")
+    put_and_delete(bucket, "d/b/y")
+    cluster.pando("trash", "restore", f"{bucket.path}/d")
+    assert bucket.listed() == ["d/b/kept", "d/b/x", "d/b/y", "d/last"]
+
+
 def test_a_directory_that_a_member_restores_still_passes_its_group_on(cluster, gateway, bucket):
     os.chown(bucket.dir, 0, 100)
     bucket.dir.chmod(0o2775)

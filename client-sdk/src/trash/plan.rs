@@ -55,7 +55,7 @@ pub(super) struct Folder {
     pub is_unfinished: bool,
     /// The number of an earlier folder with the same path. That one stands for the directory, and this one only adds files.
     pub twin_of: Option<usize>,
-    /// The twins were private to different users, so the directory belongs to the caller alone.
+    /// The twins were private to different users, so the directory belongs to the caller.
     pub is_for_caller: bool,
     /// The last twin that was an S3 key, if the permissions come from another one.
     pub key: Option<Place>,
@@ -150,13 +150,16 @@ impl<'a> Plan<'a> {
             let last = if is_by_time { entries.max_by_key(|it| it.order()) } else { find_anchor(entries) };
             last.filter(is_later).cloned()
         };
-        // An earlier S3 prefix may have outdated contents of the keys that others have deleted in the living one.
-        let is_prefix = removal.as_ref().is_some_and(|(_, entry)| entry.is_prefix());
-        let last_of_all = if is_prefix { last_in(&below) } else { None };
+        // If keys were deleted in the living directory, an earlier S3 prefix may have outdated contents of them. So that
+        // prefix counts as a part of the living directory, also for a user who has no entry there.
+        let earlier_prefix = match &removal {
+            Some((_, entry)) if entry.is_prefix() && last_in(&below).is_some() => Some(entry.clone()),
+            _ => None,
+        };
         // In a shared directory, a user means only his own files.
         let own_uid = client.caller().map_or(0, |caller| caller.uid);
         let mut of_others = remove_others(&mut below, own_uid);
-        let last_below = last_in(&below).or(last_of_all);
+        let last_below = last_in(&below).or(earlier_prefix);
         let deletion_of =
             |anchor: Entry| Deletion { is_by_time: is_by_time || anchor.was_replaced(), anchors: vec![anchor], since };
         let destination = options.to.as_deref().unwrap_or(path).to_owned();

@@ -77,7 +77,7 @@ pub struct Restored {
     /// The number of entries directly in living directories that were left out because they belong to other users.
     pub of_others: u64,
     /// The number of copies that the caller could not give to the old user or group. A directory also counts if it joins the
-    /// private ones of different users, and so belongs to the caller alone.
+    /// private ones of different users, and so belongs to the caller.
     pub changed_owners: u64,
     /// Entries of the same deletion may have ended already, by their time or for lack of space.
     pub may_be_incomplete: bool,
@@ -199,7 +199,8 @@ impl Restore<'_> {
     async fn finish_directory(&self, folders: &[Folder], at: usize) -> Result<()> {
         let folder @ Folder { source, attr, destination: Some(dir), .. } = &folders[at] else { return Ok(()) };
         let mut xattrs = content::read_dir_xattrs(source).await?;
-        if folder.is_for_caller {
+        // The plan takes the ACL from a directory whose twins have no common team.
+        if attr.mode_with_acl.is_none() {
             xattrs.retain(|xattr| !acl::XATTRS.contains(&&xattr.name[..]));
         }
         // The headers of an S3 key are a user's attribute. Of two with one name, the later one stays.

@@ -72,7 +72,7 @@ fn counted<'a>((entries, verdicts): (&'a [Entry], &'a [Verdict])) -> impl Iterat
         let judged = entries.iter().zip(verdicts.iter().copied());
         if last.is_dir() {
             let files = judged.clone().filter(|(entry, verdict)| !entry.is_dir() && verdict.is_chosen());
-            further.extend(files.max_by_key(|(entry, _)| entry.order()));
+            further.extend(files.max_by_key(|(entry, _)| entry.order()).map(|(file, _)| (file, Verdict::Separate)));
         }
         let dirs = judged.filter(|(entry, _)| entry.is_dir() && entry.key != last.key);
         further.extend(dirs.clone().filter(|(_, verdict)| verdict.is_chosen()));

@@ -34,14 +34,14 @@ pub(super) async fn find_earlier(
     options: &RestoreOptions,
     left_out: &mut Vec<PlannedEntry>,
 ) -> Result<Vec<(Place, Entries)>> {
-    let anchor = &deletion.anchors[0];
     let is_prefix = removals.iter().any(|(_, entry)| entry.is_prefix())
         || !removals.is_empty() && top.below.is_empty() && top.living_attr().await?.digest.is_some();
     if !is_prefix {
         return Ok(Vec::new());
     }
     let mut places = Vec::new();
-    for (place, entry) in removals.iter().rev().filter(|(_, entry)| entry.is_dir() && entry.key != anchor.key) {
+    let is_top = |entry: &Entry| top.below.last().is_some_and(|own| own.key == entry.key);
+    for (place, entry) in removals.iter().rev().filter(|(_, entry)| entry.is_dir() && !is_top(entry)) {
         let itself = |reason| PlannedEntry::of(top.path.clone(), entry, reason);
         let planned = if entry.key.removed_at < deletion.start() {
             itself(RestoreChoice::Older)
@@ -161,16 +161,21 @@ async fn choose_attributes(folders: &mut [Folder], twins: &[usize], options: &Re
                     `--merge` into it";
         return Err(refusal(Errno::EEXIST, text, &living.path));
     }
-    if let Some((at, _)) = private.iter().rfind(|(_, audience)| is_allowed(audience)) {
-        return Ok(*at);
+    let allowed = private.iter().rfind(|(_, audience)| is_allowed(audience)).map(|(at, _)| *at);
+    let model = allowed.unwrap_or(*last_private);
+    let owner = folders[model].attr.uid;
+    if allowed.is_some() && private.iter().all(|(at, _)| folders[*at].attr.uid == owner) {
+        return Ok(model);
     }
-    // Only the caller is known to have the right to read them all.
-    let Folder { source, attr, .. } = &mut folders[*last_private];
+    // Only the caller is known to have the right to read them all. The ACL of a team stays, and lets its members in.
+    let Folder { source, attr, .. } = &mut folders[model];
     attr.uid = source.dir.client().caller().map_or(0, |caller| caller.uid);
-    attr.mode = OWNER_ONLY_MODE;
-    attr.mode_with_acl = None;
+    if allowed.is_none() {
+        attr.mode = OWNER_ONLY_MODE;
+        attr.mode_with_acl = None;
+    }
     folders[twins[0]].is_for_caller = true;
-    Ok(*last_private)
+    Ok(model)
 }
 
 /// Lets the directory be the last S3 key among its twins, if that was removed. It gets the permissions of the twin `model`.
