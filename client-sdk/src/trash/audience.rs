@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn r116_only_a_member_of_its_team_may_become_the_owner_of_a_prefix() {
+    fn r116_prefixes_count_as_equal_only_if_a_team_shares_them() {
         let entry = |tag, id, permissions| acl::Entry { tag, id, permissions };
         let mask = entry(Tag::Mask, 0, 7);
         for (first_gid, mode, entries, expected) in [

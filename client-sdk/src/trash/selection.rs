@@ -61,7 +61,7 @@ fn decisive<'a>((entries, verdicts): (&'a [Entry], &[Verdict])) -> Option<(&'a E
 /// Returns the removals of a name that count. Most names have only the decisive one.
 ///
 /// An S3 prefix comes and goes by itself. So each further directory with its name counts if the deletion has removed it.
-/// Of the others, the last one counts for the list of what is left out. So does a file that a directory has followed.
+/// The list of what is left out gets the last other directory, and the last file that a directory has followed.
 fn counted<'a>((entries, verdicts): (&'a [Entry], &'a [Verdict])) -> impl Iterator<Item = (&'a Entry, Verdict)> {
     let last = decisive((entries, verdicts));
     let mut further = Vec::new();
