@@ -3,6 +3,8 @@
 //! The process of the command is the *keeper*. Its child, the *worker*, serves the mount, and can be replaced (R140).
 
 mod child;
+#[cfg(test)]
+mod compatibility;
 mod control;
 mod crashes;
 mod keeper;

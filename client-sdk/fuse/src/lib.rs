@@ -40,6 +40,8 @@ mod appends;
 mod attributes;
 mod call;
 mod caller;
+#[cfg(test)]
+mod compatibility;
 mod convert;
 mod crash;
 mod data;

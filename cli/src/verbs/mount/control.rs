@@ -15,7 +15,7 @@ use super::messages::Answer;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-fn prefix(device: &str) -> String {
+pub(super) fn prefix(device: &str) -> String {
     format!("pando-mount-{device}-")
 }
 
