@@ -29,6 +29,7 @@ mod mount_rights;
 mod mount_scripts;
 mod mount_snapshots;
 mod old_command_lines;
+mod old_services;
 mod quotas;
 mod ranks;
 mod repeated_copies;

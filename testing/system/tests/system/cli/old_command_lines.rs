@@ -1,4 +1,4 @@
-//! Command lines, JSON keys and configuration files of the commits 2d855d9, ffe3315 and 5e152c7b, on which scripts rely.
+//! Command lines, JSON keys and configuration files of the releases from 2d855d9 on, on which scripts rely.
 
 mod metrics;
 
@@ -72,6 +72,13 @@ fn commands_of_5e152c7b_keep_their_exit_codes_and_json_keys() {
     check_commands(include_str!("../../data/5e152c7b/commands.txt"));
 }
 
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn commands_of_40230585_keep_their_exit_codes_and_json_keys() {
+    let lines = include_str!("../../data/40230585/commands.txt").lines();
+    check_commands(&Vec::from_iter(lines.filter(|line| cfg!(feature = "s3") || !line.starts_with("s3 "))).join("\n"));
+}
+
 /// Returns true if `new` has all keys of `old`, with their values.
 fn contains(new: &Value, old: &Value) -> bool {
     match (new, old) {
@@ -83,13 +90,27 @@ fn contains(new: &Value, old: &Value) -> bool {
 
 #[test]
 fn the_exported_configuration_of_5e152c7b_is_imported_whole() {
-    let text = include_str!("../../data/5e152c7b/config.json");
+    check_import(include_str!("../../data/5e152c7b/config.json"), &[]);
+}
+
+#[test]
+fn the_exported_configuration_of_40230585_is_imported_whole() {
+    // An import locks only the snapshots that exist.
+    let preparations = ["mkdir -p /tree/project/base", "snapshot create /tree/project/base v1"];
+    check_import(include_str!("../../data/40230585/config.json"), &preparations);
+}
+
+/// Runs some commands in a new cluster, and imports a configuration. The next export has to contain all of it.
+fn check_import(text: &str, preparations: &[&str]) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("config.json");
     std::fs::write(&file, text).unwrap();
     let up = Up::run(up_command(&dir.path().join("data"), &["--secure"]));
     let admin = dir.path().join("data/credentials/admin.root.pem");
     let run = |args: &[&str]| stdout(&pando(&up.mons, &[&["--credential", admin.to_str().unwrap()], args].concat()));
+    for command in preparations {
+        run(&Vec::from_iter(command.split(' ')));
+    }
     run(&["config", "import", file.to_str().unwrap()]);
     let exported = run(&["config", "export"]);
     assert!(contains(&serde_json::from_str(&exported).unwrap(), &serde_json::from_str(text).unwrap()), "{exported}");
@@ -114,7 +135,7 @@ fn check_commands(commands: &str) {
 
     for [arguments, exit_code, keys] in lines {
         let mut command = command_in(dir.path(), "pando");
-        command.env("PANDO_MONS", &mon).arg("--json").args(arguments.split_whitespace());
+        command.env("PANDO_MONS", &mon).arg("--json").args(arguments.replace("MON", &mon).split_whitespace());
         if let Some(credential) = &credential {
             command.env("PANDO_CREDENTIAL", credential);
         }
@@ -155,6 +176,12 @@ fn subcommands_and_options_of_ffe3315_still_exist() {
 #[ignore = "slow: .ci/run runs it"]
 fn subcommands_and_options_of_5e152c7b_still_exist() {
     check_options(include_str!("../../data/5e152c7b/options.txt"));
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn subcommands_and_options_of_40230585_still_exist() {
+    check_options(include_str!("../../data/40230585/options.txt"));
 }
 
 /// Returns the options that have an entry in a help text. An entry begins like `  -r, --recursive` or `      --json`.
@@ -205,6 +232,14 @@ fn configuration_files_of_ffe3315_keep_their_keys() {
     let texts = "mons = '127.0.0.1:1,127.0.0.1:2'\ncache_bytes = '64M'";
     for (daemon, settings) in [("pando-mon", "data_dir = 'd'"), ("pando-osd", texts), ("pando-mds", texts)] {
         check_configuration(daemon, &format!("{common}\n{settings}\n"));
+    }
+}
+
+#[test]
+fn configuration_files_of_40230585_keep_their_keys() {
+    let common = "listen = '127.0.0.1:0'\nadvertise = 'no address'\nmons = '127.0.0.1:1'";
+    for holds in ["metadata", "data", "all"] {
+        check_configuration("pando-osd", &format!("{common}\nholds = '{holds}'\ndata_threads = 2\n"));
     }
 }
 

@@ -4,15 +4,24 @@ mod protection;
 #[expect(dead_code, reason = "the old version called the functions that write the tree")]
 mod tree;
 mod users;
+mod workspaces;
 
 use pando_client::{Client, Rank};
 use pando_local_cluster::{LocalCluster, Options};
 use pando_test_support::ports::reserve_ports;
 use pando_test_support::wait::{DEADLINE, within};
 
-const MONS: u16 = 3;
 /// Content that is too large for an inode.
 static LARGE: [u8; 300_000] = [7; 300_000];
+
+/// The numbers of daemons in an old directory.
+struct Daemons {
+    mons: u16,
+    osds: u32,
+    ranks: u32,
+}
+
+const USUAL_DAEMONS: Daemons = Daemons { mons: 3, osds: 2, ranks: 2 };
 
 /// Starts a cluster, runs `body` with a client of the administrator, and stops the cluster.
 async fn with_administrator(options: Options, body: impl AsyncFnOnce(&LocalCluster, &Client)) {
@@ -33,21 +42,29 @@ async fn with_administrator(options: Options, body: impl AsyncFnOnce(&LocalClust
 
 /// Starts a cluster on a directory, compares its files with the manifest, and runs `check`. Changes have to survive a
 /// restart. The mon ports of the directory may be in use here, so the mons get others, as a user would do it.
-async fn open_and_change(archive: &[u8], manifest: &str, ranks: u32, check: impl AsyncFnOnce(&LocalCluster, &Client)) {
+async fn open_and_change(
+    archive: &[u8],
+    manifest: &str,
+    daemons: Daemons,
+    check: impl AsyncFnOnce(&LocalCluster, &Client),
+) {
     let dir = tempfile::tempdir().unwrap();
     tar::Archive::new(ruzstd::decoding::StreamingDecoder::new(archive).unwrap()).unpack(dir.path()).unwrap();
     let options = Options {
         data: Some(dir.path().join("data")),
-        mons: MONS.into(),
-        osds: 2,
-        mds: ranks,
+        mons: daemons.mons.into(),
+        osds: daemons.osds,
+        mds: daemons.ranks,
         replicas: 2,
-        mon_port: reserve_ports(MONS),
+        mon_port: reserve_ports(daemons.mons),
         ..Options::default()
     };
     let change = async |cluster: &LocalCluster, client: &Client| {
         assert_eq!(tree::describe(client).await.unwrap(), manifest);
-        assert_eq!(cluster.admin().admin().status().await.unwrap().voting_mons, [1, 2, 3]);
+        assert_eq!(
+            cluster.admin().admin().status().await.unwrap().voting_mons,
+            Vec::from_iter(1..=daemons.mons.into())
+        );
         check(cluster, client).await;
         client.write("/tree/project/new", b"new").await.unwrap();
         client.write("/tree/new-in-objects", &LARGE[..]).await.unwrap();
@@ -70,7 +87,13 @@ async fn the_directory_of_847f3f8_opens_with_all_files() {
     let check = async |_: &LocalCluster, client: &Client| {
         assert_eq!(client.map().inline_limit(), 4096, "only new clusters begin with a larger limit");
     };
-    open_and_change(archive, include_str!("../../data/847f3f8/manifest.txt"), 1, check).await;
+    open_and_change(
+        archive,
+        include_str!("../../data/847f3f8/manifest.txt"),
+        Daemons { ranks: 1, ..USUAL_DAEMONS },
+        check,
+    )
+    .await;
 }
 
 /// The cluster was killed while its last changes were only in the write-ahead logs of the OSDs.
@@ -84,7 +107,7 @@ async fn the_directory_of_2d855d9_opens_with_all_files_and_settings() {
         assert_eq!(client.map().subtrees[&subtree].pin, Some(Rank(1)));
         assert_eq!(client.mon().unwrap().admin().get_setting("down_out_millis").await.unwrap(), "300000");
     };
-    open_and_change(archive, include_str!("../../data/2d855d9/manifest.txt"), 2, check).await;
+    open_and_change(archive, include_str!("../../data/2d855d9/manifest.txt"), USUAL_DAEMONS, check).await;
 }
 
 /// The cluster is secured, and its objects are in segment files. It was killed while a record and some overwritten pages
@@ -105,7 +128,7 @@ async fn the_directory_of_ffe3315_opens_with_all_files_users_and_rights() {
         users::check_rights(cluster).await;
         users::check_refusals(cluster).await;
     };
-    open_and_change(archive, include_str!("../../data/ffe3315/manifest.txt"), 2, check).await;
+    open_and_change(archive, include_str!("../../data/ffe3315/manifest.txt"), USUAL_DAEMONS, check).await;
 }
 
 /// The cluster is secured, and has snapshots, clones, shared copies, a trash, quotas and ACLs. It was killed.
@@ -119,5 +142,22 @@ async fn the_directory_of_5e152c7b_opens_with_snapshots_clones_and_trash() {
         protection::check_trash(client).await;
         protection::check_acls(cluster, client).await;
     };
-    open_and_change(archive, include_str!("../../data/5e152c7b/manifest.txt"), 2, check).await;
+    open_and_change(archive, include_str!("../../data/5e152c7b/manifest.txt"), USUAL_DAEMONS, check).await;
+}
+
+/// The cluster is secured and compresses, and has an OSD of each kind. It has indexes, locks, a rollback and
+/// promotions. It was killed. `cli/old_services.rs` checks its disks, mirrors, buckets and disk cache.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
+async fn the_directory_of_40230585_opens_with_indexes_locks_and_promotions() {
+    let archive = include_bytes!("../../data/40230585/data.tar.zst");
+    let daemons = Daemons { mons: 1, osds: 3, ranks: 2 };
+    let check = async |cluster: &LocalCluster, client: &Client| {
+        assert_eq!(cluster.admin().admin().get_setting("compression").await.unwrap(), "on");
+        workspaces::check_shared_files(client).await;
+        workspaces::check_locks_and_limits(client).await;
+        workspaces::check_clones(client).await;
+        workspaces::promote_and_roll_back(client).await;
+    };
+    open_and_change(archive, include_str!("../../data/40230585/manifest.txt"), daemons, check).await;
 }

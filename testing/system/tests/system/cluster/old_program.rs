@@ -1,5 +1,5 @@
 //! Program that uses the exports of `pando-client` and `pando-local-cluster` as they were at commit 2d855d9.
-//! The modules `ffe3315` and `release_0_4` use those that later releases have added.
+//! The modules `ffe3315`, `release_0_4` and `release_0_5` use those that later releases have added.
 //!
 //! The matches have no wildcard, and the struct literals name each field. If this file no longer compiles, programs of
 //! users break: change the library, and not this file. Only protobuf messages may gain fields.
@@ -8,6 +8,7 @@ mod cache;
 mod calls;
 mod ffe3315;
 mod release_0_4;
+mod release_0_5;
 mod types;
 
 use std::collections::BTreeMap;

@@ -9,7 +9,7 @@ use super::tree::describe_tree;
 const BASE: &str = "/tree/project/base";
 
 /// Returns the lines of a manifest without some of their fields.
-fn without(fields: &[&str], manifest: &str) -> Vec<String> {
+pub fn without(fields: &[&str], manifest: &str) -> Vec<String> {
     let is_kept = |word: &&str| !fields.iter().any(|field| word.starts_with(field));
     manifest.lines().map(|line| Vec::from_iter(line.split(' ').filter(is_kept)).join(" ")).collect()
 }
