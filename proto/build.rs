@@ -75,6 +75,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".pando.mds.v1.HoldingsRecord.by_snapshot")
         .btree_map(".pando.mds.v1.HoldingsRecord.by_subtree")
         .btree_map(".pando.mds.v1.HoldingsRecord.keepers")
+        .btree_map(".pando.mds.v1.IndexHead.copy_costs")
+        .btree_map(".pando.mds.v1.SummarizeTreeResponse.copy_costs")
         .btree_map(".pando.mon.v1.RankLoad.snapshots")
         .extern_path(".google.rpc", "::tonic_types::pb")
         .skip_debug([".pando.mon.v1.TokenKey"])

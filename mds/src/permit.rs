@@ -239,6 +239,7 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
         | Op::ListSnapshots(_)
         | Op::ListClones(_)
         | Op::ListChanges(_)
+        | Op::SummarizeTree(_)
         | Op::Lock(_) => Right::Read,
         // These changes have found nothing to do.
         Op::SetAttr(_)

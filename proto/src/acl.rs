@@ -138,3 +138,19 @@ impl Acl {
         self.shown_entries().for_each(|(entry, shift)| entry.permissions = mode >> shift & 7);
     }
 }
+
+/// Returns a mode that allows nobody more than an access ACL does. `mode` is from stat(2), with the mask for the group.
+pub fn narrowed_mode(mode: u32, value: &[u8]) -> u32 {
+    let mask = mode >> 3 & 7;
+    // Linux ignores an ACL whose mask is empty.
+    entries(value).filter(|_| mask != 0).fold(mode, |mode, entry| {
+        let denied = !(entry.permissions & mask) & 7;
+        // A named user may be in the owning group or not. A member of a named group has no less than that group gives.
+        mode & !match entry.tag {
+            Tag::User => denied << 3 | denied,
+            Tag::OwningGroup => denied << 3,
+            Tag::Group => denied,
+            Tag::Owner | Tag::Mask | Tag::Other => 0,
+        }
+    })
+}

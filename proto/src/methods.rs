@@ -177,6 +177,7 @@ const RULES: &[Rule] = &[
             "ChangeSnapshot",
             "ListSnapshots",
             "ListChanges",
+            "SummarizeTree",
             "ReadTrash",
             "ChangeClone",
         ],

@@ -8,6 +8,8 @@ use crate::{Error, Ino, Reason};
 
 /// The name below which a directory shows its snapshots.
 pub const DIRECTORY: &str = ".snapshots";
+/// The beginning of the names of the snapshots that jobs share (R129).
+pub const JOB_PREFIX: &str = "run-";
 /// The longest name of a snapshot, in bytes. Each daemon has all names in its map.
 pub const MAX_NAME_BYTES: usize = 64;
 /// The longest path that begins with [`DIRECTORY`]. No inode number can shorten such a path.

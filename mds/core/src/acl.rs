@@ -58,17 +58,7 @@ pub(crate) fn allows(inode: &Inode, who: &Credentials<'_>, wanted: u32) -> Optio
 
 /// Returns a mode that allows nobody more than the ACL does, for clients that check only the mode.
 pub(crate) fn narrowed_mode(inode: &Inode) -> u32 {
-    let mask = inode.mode >> 3 & 7;
-    in_force(inode).into_iter().flatten().fold(inode.mode, |mode, entry| {
-        let denied = !(entry.permissions & mask) & 7;
-        // A named user may be in the owning group or not. A member of a named group has no less than that group gives.
-        mode & !match entry.tag {
-            Tag::User => denied << 3 | denied,
-            Tag::OwningGroup => denied << 3,
-            Tag::Group => denied,
-            Tag::Owner | Tag::Mask | Tag::Other => 0,
-        }
-    })
+    value_of(inode, ACCESS_XATTR).map_or(inode.mode, |value| pando_proto::acl::narrowed_mode(inode.mode, value))
 }
 
 /// Lets the access ACL follow a new mode.

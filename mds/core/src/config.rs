@@ -58,7 +58,7 @@ impl Default for Config {
             data_pool: pando_proto::ids::DATA_POOL,
             last_loss: 0,
             old_trees: Default::default(),
-            max_handles_per_session: 65_536,
+            max_handles_per_session: 1 << 21,
             max_file_size: 1 << 50,
             max_xattr_bytes: 64 << 10,
             max_links: 65_000,

@@ -162,6 +162,8 @@ pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
         lasting_ino: 0,
         origin_id: 0,
         digest: inode.digest.as_deref().copied(),
+        inherited_ino: inode.inherited_ino,
+        origin_snapshot: inode.origin.as_ref().map_or(0, |origin| origin.snapshot),
     }
 }
 

@@ -6,7 +6,7 @@ use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::{CreateSnapshot, ListSnapshotsResponse, SnapshotInfo};
 use pando_proto::mon::change_snapshots_request::Change as MapChange;
 use pando_proto::mon::{RemoveSnapshots, SetSchedule, Snapshot};
-use pando_proto::snapshots::check_name;
+use pando_proto::snapshots::{JOB_PREFIX, check_name};
 use pando_proto::{ClientId, Errno, Error, Ino, Reason, SubtreeId};
 
 use super::{Cutter, unknown};
@@ -95,7 +95,7 @@ impl Changer {
             return Err(Error::new(Reason::NoSpace, super::FULL));
         }
         map.check_room_beside_lock(self.subtree)?;
-        let name = format!("run-{}", cutter.maps.current().last_cut() + 1);
+        let name = cutter.maps.current().free_snapshot_name(self.subtree, JOB_PREFIX);
         let watched_until = cutter.clock.wall_nanos().saturating_add(WATCH_NANOS);
         cutter
             .take(Snapshot { subtree: self.subtree.0, root: self.root.0, name, watched_until, ..Snapshot::default() })

@@ -113,7 +113,7 @@ impl Replacements {
             None if conditions.is_full => Verdict::Refuse(Error::new(Reason::NoSpace, FULL)),
             None => {
                 let before = match wanted.unchanged_since {
-                    0 => BeforeReplacement::Keep(format!("before-rollback-{}", map.last_cut() + 1)),
+                    0 => BeforeReplacement::Keep(map.free_snapshot_name(subtree, "before-rollback-")),
                     number => BeforeReplacement::Compare(number),
                 };
                 // Each actor counts its jobs from the start, but under a later map.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pando_cluster_map::Feature;
 use pando_mds_core::api::{CacheUsage, Context, Outcome};
 use pando_proto::mds::Operation;
 use pando_proto::mds::operation::Op;
@@ -225,6 +226,7 @@ impl Subtree {
             refuses_acls: matches!(job.work, Work::Operation(Operation { op: Some(Op::SetXattr(_)) }))
                 && !self.deps.maps.current().allows_acls(),
             is_old_client: self.view.is_old_client(job.client),
+            has_old_ranks: !self.view.map.supports(Feature::OwnEntries),
             keeping: self.view.keeping(self.now, &self.deps.full_pgs),
             source: match &job.prepared {
                 Some(Prepared::Source(inode, _) | Prepared::Lent(inode, _)) => Some(inode.clone()),

@@ -3,7 +3,7 @@
 use crate::map::{ClusterMap, Session};
 
 /// The highest feature level that this program supports.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 4;
 
 /// A change of the protocols that older daemons do not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +88,12 @@ pub enum Feature {
     ChangeLists,
     /// Ranks put new files, keep digests, check conditions, and can refuse all symlinks (R148).
     Puts,
+    /// Files in clones keep the inode numbers of their sources, and no two new inodes have the same lower bits (R151).
+    InheritedNumbers,
+    /// A clone has all entries of its maker, and gives a new group no access (R106).
+    OwnEntries,
+    /// Ranks summarize trees from their indexes, and name the snapshots that inodes share (R152, R153).
+    TreeSummaries,
 }
 
 impl Feature {
@@ -134,6 +140,7 @@ impl Feature {
             | Self::Compression
             | Self::ChangeLists
             | Self::Puts => 3,
+            Self::InheritedNumbers | Self::OwnEntries | Self::TreeSummaries => 4,
         }
     }
 }

@@ -42,11 +42,7 @@ impl ClusterMap {
             Limit::UnnamedBytes => {
                 ("open files without a name", "end the programs that keep deleted files open", "unnamed-bytes")
             }
-            Limit::Snapshots => (
-                "a further snapshot",
-                "remove snapshots and their clones (a removed one counts for about a minute more)",
-                "snapshots",
-            ),
+            Limit::Snapshots => ("a further snapshot", crate::snapshots::FREE_SNAPSHOTS, "snapshots"),
             Limit::SnapshotBytes => {
                 ("the files that snapshots hold", "remove snapshots and their clones", "snapshot-bytes")
             }

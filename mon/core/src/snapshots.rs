@@ -16,6 +16,10 @@ pub const MAX_SNAPSHOTS: usize = 4096;
 /// A schedule keeps so many snapshots at most. The others are for the owner of the directory.
 pub const MAX_SCHEDULED: u64 = 240;
 
+/// The advice for a user who has reached a limit for the number of snapshots.
+pub const FREE_SNAPSHOTS: &str = "remove snapshots, and run `pando clone --finish` on their clones and on promoted \
+     bases (a removed snapshot counts for some minutes more)";
+
 /// For each subtree with snapshots, the highest one that may read the records of some subtree.
 pub type Covers = BTreeMap<SubtreeId, u32>;
 
@@ -146,6 +150,16 @@ impl ClusterMap {
         }
     }
 
+    /// Returns a name for the next snapshot of the root of a subtree: the prefix, and a number. A user may have given the
+    /// number of the next cut to another snapshot.
+    pub fn free_snapshot_name(&self, subtree: SubtreeId, prefix: &str) -> String {
+        let mut number = u64::from(self.last_cut()) + 1;
+        while self.find_snapshot(subtree, format!("{prefix}{number}").as_bytes()).is_some() {
+            number += 1;
+        }
+        format!("{prefix}{number}")
+    }
+
     /// Returns the schedule of the root of a subtree.
     pub fn schedule_of(&self, subtree: SubtreeId) -> Option<SnapshotSchedule> {
         self.snapshots.as_ref()?.schedules.get(&subtree).copied()
@@ -202,8 +216,7 @@ impl ClusterMap {
             let cure = "remove some with `pando snapshot rm`";
             (Errno::EMLINK, format!("the directory has {MAX_PER_DIRECTORY} snapshots, which is the limit: {cure}"))
         } else if self.all_snapshots().count() >= MAX_SNAPSHOTS {
-            let cure = "remove some, and their clones; each one counts for some minutes more";
-            (Errno::EMLINK, format!("the cluster has {MAX_SNAPSHOTS} snapshots, which is the limit: {cure}"))
+            (Errno::EMLINK, format!("the cluster has {MAX_SNAPSHOTS} snapshots, which is the limit: {FREE_SNAPSHOTS}"))
         } else {
             return self.check_snapshot_root(subtree, false);
         };

@@ -12,6 +12,7 @@ use pando_proto::usage::Limit;
 use pando_proto::{ClientId, Errno, Error, SubtreeId, shown};
 
 use crate::balancer::is_automatic;
+use crate::snapshots::FREE_SNAPSHOTS;
 use crate::snapshots::MAX_SNAPSHOTS;
 use crate::{ClusterMap, Feature, settings};
 
@@ -155,8 +156,8 @@ impl ClusterMap {
             return Ok(());
         }
         let message = format!(
-            "{} has {of_team} of the cluster's {MAX_SNAPSHOTS} snapshots, and the rest is for other teams: remove snapshots \
-             and their clones, or ask an administrator for `pando quota set --snapshots`",
+            "{} has {of_team} of the cluster's {MAX_SNAPSHOTS} snapshots, and the rest is for other teams: \
+             {FREE_SNAPSHOTS}, or ask an administrator for `pando quota set --snapshots`",
             shown(&self.path_of(team))
         );
         Err(Error::explained(Errno::EDQUOT, message))

@@ -45,6 +45,11 @@ pub fn read_clones(
     let who = Credentials::new(request.caller.as_ref());
     let mut places = Places::new(map);
     let Some((clones, next)) = for_shell(next_page(excerpt, map, Ino(request.after)))? else { return Ok(None) };
+    // An administrator may have made a clone from a directory whose name is none of this user's business.
+    let readable_paths = identity.map(|identity| {
+        let readable = map.subtrees.keys().filter(|subtree| identity.may_read_in(**subtree));
+        Vec::from_iter(readable.map(|subtree| map.path_of(*subtree)))
+    });
     let info_of = |ino: Ino| {
         // Nobody checks the permissions on the way, so a user sees only its own clones.
         let Some(inode) = excerpt.inode(ino)?.filter(|inode| who.owns(inode) && !is_remains(inode)) else {
@@ -53,11 +58,22 @@ pub fn read_clones(
         let Some(place) = places.place_of(excerpt, ino)? else { return Ok(None) };
         let is_shown = (dir == Ino::ROOT || place.inos.contains(&dir))
             && identity.is_none_or(|identity| identity.may_read_in(place.subtree));
-        let state = inode.clone_state.as_deref().filter(|_| is_shown).cloned();
+        let mut state = inode.clone_state.as_deref().filter(|_| is_shown).cloned();
+        if let (Some(state), Some(readable)) = (&mut state, &readable_paths)
+            && !readable.iter().any(|dir| is_in(&state.source, dir))
+        {
+            state.source.clear();
+        }
         Ok(state.map(|state| CloneInfo { path: place.path.into(), uid: inode.uid, state: Some(state) }))
     };
     let answer = |found: Vec<_>| ListClonesResponse { ino: dir.0, clones: found.into_iter().flatten().collect(), next };
     for_shell(collect_all(clones.into_iter().map(info_of)).map(answer))
+}
+
+/// Returns true if a path is that of a directory, or leads through it. Both may lack the first slash.
+fn is_in(path: &[u8], dir: &[u8]) -> bool {
+    let mut names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+    dir.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).all(|name| names.next() == Some(name))
 }
 
 /// The place of the top directory of a clone.

@@ -24,7 +24,9 @@ pub(crate) fn change(view: &mut View<'_>, request: &ChangeCloneRequest) -> OpRes
         return Err(Errno::ENOENT.into());
     }
     let Some(state) = inode.clone_state.as_deref() else {
-        return refusal(Errno::EINVAL, "this is not the top of a clone: `pando clone --list` shows the clones");
+        let text = "this is not the top of a clone, or an older Pando has made it: `pando clone --list` shows the \
+                    clones that can have an end";
+        return refusal(Errno::EINVAL, text);
     };
     if !who.owns(&inode) {
         return refusal(Errno::EPERM, "only the owner of a clone changes its end: ask the owner");

@@ -106,6 +106,8 @@ fn copy_of(view: &View<'_>, request: &CloneTreeRequest, source: &Inode) -> OpRes
         squashes_root: matches!(squash, Some(Squash::Root)),
         squashes_all: matches!(squash, Some(Squash::All(_))),
         readable_roots: view.ctx.limits.as_ref().map(|limits| limits.readable_roots.clone()).unwrap_or_default(),
+        gets_own_entries: !view.ctx.has_old_ranks,
+        narrows_modes: !view.ctx.has_old_ranks,
     };
     let is_root = Credentials::new(request.caller.as_ref()).is_root();
     let takers = Vec::from_iter((taker.takes_ownership || view.ctx.limits.is_some() || !is_root).then_some(taker));

@@ -100,6 +100,7 @@ fn run(mut view: View<'_>, operation: &Operation) -> Outcome {
             Op::ChangeClone(r) => (clone_state::change(v, r).map(Reply::ChangeClone), path(&r.target)),
             Op::ListClones(r) => (clone_state::list(v, r).map(Reply::ListClones), path(&r.target)),
             Op::ListChanges(r) => (snapshots::list_changes(v, r).map(Reply::ListChanges), path(&r.target)),
+            Op::SummarizeTree(r) => (snapshots::summarize(v, r).map(Reply::SummarizeTree), path(&r.target)),
             Op::Lend(r) => (lend::lend(v, r).map(Reply::Lend), path(&r.target)),
             Op::Borrow(r) => (lend::borrow(v, r).map(Reply::Borrow), path(&r.target)),
             Op::Unshare(r) => (clone_tree::unshare(v, r).map(Reply::Unshare), path(&r.target)),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::{
     ChangeSnapshotRequest, ChangeSnapshotResponse, ListChangesRequest, ListChangesResponse, ListSnapshotsRequest,
-    ListSnapshotsResponse, Target,
+    ListSnapshotsResponse, SummarizeTreeRequest, SummarizeTreeResponse, Target,
 };
 use pando_proto::{Errno, Error, Ino};
 
@@ -33,6 +33,12 @@ pub(crate) fn list(view: &mut View<'_>, request: &ListSnapshotsRequest) -> OpRes
 pub(crate) fn list_changes(view: &mut View<'_>, request: &ListChangesRequest) -> OpResult<ListChangesResponse> {
     find(view, Credentials::new(request.caller.as_ref()), request.target.as_ref(), true)?;
     Err(invalid("the target of ListChanges is a directory in a snapshot"))
+}
+
+/// Does as [`list_changes`].
+pub(crate) fn summarize(view: &mut View<'_>, request: &SummarizeTreeRequest) -> OpResult<SummarizeTreeResponse> {
+    find(view, Credentials::new(request.caller.as_ref()), request.target.as_ref(), true)?;
+    Err(invalid("the target of SummarizeTree is a directory in a snapshot"))
 }
 
 pub(crate) fn change(view: &mut View<'_>, request: &ChangeSnapshotRequest) -> OpResult<ChangeSnapshotResponse> {

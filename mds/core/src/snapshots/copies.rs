@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use pando_proto::Ino;
 use pando_proto::generation::vintage_of;
-use pando_proto::mds::{ContentId, DataHome, FileKind, Origin, Taker};
+use pando_proto::mds::{CloneHarm, ContentId, DataHome, FileKind, Origin, Taker};
 
 use crate::data::clear_privileges;
 use crate::inode::{Inode, S_ISGID, content_id, in_objects, is_dir, is_file};
-use crate::permission::{Credentials, EXECUTE, READ};
+use crate::permission::{Credentials, EXECUTE, READ, WRITE};
 use crate::repair::{lost_bytes, lost_inode};
 
 /// Returns a new inode without a name that shares the content of an inode in a snapshot. An inode that has an origin
@@ -38,7 +38,13 @@ pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
         false if is_file(&inode) => Inode { home: DataHome::Inline as i32, ..Inode::default() },
         false => Inode::default(),
     };
+    let inherited_ino = match inode.inherited_ino {
+        0 if !is_dir(&inode) => ino.0,
+        inherited => inherited,
+    };
     Inode {
+        inherited_ino,
+        was_linked: inode.was_linked || super::is_linked(&inode),
         kind: inode.kind,
         mode: inode.mode,
         uid: inode.uid,
@@ -111,12 +117,17 @@ pub fn copy_for(takers: &[Taker], mut inode: Inode) -> Option<Inode> {
         let mut is_own = who.uid == inode.uid && (inode.mode & S_ISGID == 0 || who.in_group(inode.gid));
         if taker.takes_ownership || has_forbidden_owner {
             let is_allowed = match inode.kind() {
+                // An owner can change the mode, so it protects nothing from the owner.
+                _ if taker.gets_own_entries && who.uid == inode.uid => true,
                 FileKind::Directory => who.may(&inode, READ | EXECUTE),
                 FileKind::File => who.may(&inode, READ),
                 _ => true,
             };
             if !is_allowed {
                 return None;
+            }
+            if taker.narrows_modes && inode.gid != who.gid {
+                narrow_for_new_group(&mut inode);
             }
             inode.uid = who.uid;
             inode.gid = who.gid;
@@ -136,6 +147,29 @@ pub fn copy_for(takers: &[Taker], mut inode: Inode) -> Option<Inode> {
         }
     }
     Some(inode)
+}
+
+/// Leaves the group and the others only the permissions that both have. With a new group, users change between the two.
+fn narrow_for_new_group(inode: &mut Inode) {
+    let common = inode.mode >> 3 & inode.mode & 0o7;
+    inode.mode = inode.mode & !0o077 | common << 3 | common;
+    crate::acl::follow_mode(inode);
+}
+
+/// Returns the ways in which the copy for a taker is no substitute for an inode (R153).
+pub fn harms_of(taker: &Taker, inode: &Inode) -> Vec<CloneHarm> {
+    let Some(copy) = copy_for(std::slice::from_ref(taker), inode.clone()) else { return vec![CloneHarm::Dropped] };
+    let mut harms = Vec::new();
+    // Root loses no access to a file that somebody else gets. Neither does a group with the permissions of all others.
+    let group_matters = inode.gid != 0 && inode.mode >> 3 & !inode.mode & 0o7 != 0;
+    if copy.uid != inode.uid && inode.uid != 0 || copy.gid != inode.gid && group_matters {
+        harms.push(CloneHarm::Taken);
+    }
+    let who = Credentials::new(taker.caller.as_ref());
+    if is_dir(inode) && copy.uid != inode.uid && !who.may(inode, READ | WRITE | EXECUTE) {
+        harms.push(CloneHarm::Unremovable);
+    }
+    harms
 }
 
 /// Returns true if a further clone by a taker changes nothing, because only the same user has made clones since its last

@@ -6,6 +6,7 @@
 //! | `changes` | the places at which two snapshots may differ |
 //! | `copies` | the inode that a clone gets for an inode of a snapshot |
 //! | `fill` | the entries of a cloned directory, slice by slice |
+//! | `generations` | the snapshots that a promoted tree keeps, and those that a promotion merges |
 //! | `index` | the index of a snapshot, from which clones derive their entries |
 //! | `numbers` | the inode numbers below `.snapshots`, and the way back to the inodes |
 //! | `places` | the present place of an inode, and the right that follows from it |
@@ -13,6 +14,7 @@
 //! | `records` | the records of the pool as a snapshot has them |
 //! | `shown` | an inode below `.snapshots` |
 //! | `slice` | the read of the entries for a fill |
+//! | `summary` | the facts about a whole tree that follow from its index |
 //! | `tree` | `.snapshots` as a tree for the resolver and the operations |
 //!
 //! `view/change.rs` stages the versions.
@@ -20,6 +22,7 @@
 mod changes;
 mod copies;
 mod fill;
+mod generations;
 mod index;
 mod numbers;
 mod places;
@@ -27,6 +30,7 @@ mod reads;
 mod records;
 mod shown;
 mod slice;
+mod summary;
 mod tree;
 
 use std::sync::Arc;
@@ -41,9 +45,10 @@ use pando_proto::rights::Right;
 use pando_proto::{ClientId, Errno, Error, Ino, SubtreeId};
 
 pub use self::changes::{Changes, Scope};
-pub use self::copies::{FurtherName, copy_for, sharing, stand_in_for_names};
+pub use self::copies::{FurtherName, copy_for, harms_of, sharing, stand_in_for_names};
 pub(crate) use self::fill::without_origin;
 pub use self::fill::{FillKind, Filling, NewEntry};
+pub use self::generations::{first_to_merge, max_generations};
 pub(crate) use self::index::Extent;
 pub use self::index::{
     DERIVED_STAMP, DerivedNames, IndexCache, IndexedDir, Indexer, NamesRead, SharedBody, derive_inodes, read_head,
@@ -55,6 +60,7 @@ pub(crate) use self::records::AtSnapshot;
 pub use self::shown::ShownCache;
 pub(crate) use self::shown::lasting_ino;
 pub use self::slice::{MAX_SLICE_INODES, SliceRead};
+pub use self::summary::taker_of;
 use crate::Namespace;
 use crate::api::{Change, Write};
 use crate::inode::{Inode, encode, is_dir, is_file};

@@ -16,6 +16,7 @@ use pando_proto::{ClientId, Epoch, Errno, Error, Ino, Reason, SubtreeId};
 use super::changes::ChangesRead;
 use super::numbers::{number_in_path, path_of_number, unknown_number};
 use super::records::AtSnapshot;
+use super::summary::summarize;
 use super::tree::{Request, SnapshotTree};
 use super::{read_only, removed, sharing};
 use crate::Namespace;
@@ -58,11 +59,9 @@ impl Namespace {
     /// Returns the read that answers the operation which has just failed, if its path leads into `.snapshots`. Other
     /// operations keep their error EROFS.
     pub fn snapshot_read(&self, op: &Op, map: &Arc<ClusterMap>) -> Option<PathRead> {
-        use Op::{Access, GetXattr, ListChanges, ListXattr, ReadFile, Readdir, Readlink, Stat};
-        if !matches!(
-            op,
-            Stat(_) | Access(_) | ReadFile(_) | Readlink(_) | Readdir(_) | GetXattr(_) | ListXattr(_) | ListChanges(_)
-        ) {
+        use Op::{Access, GetXattr, ListChanges, ListXattr, ReadFile, Readdir, Readlink, Stat, SummarizeTree};
+        let reads_entry = matches!(op, Stat(_) | Access(_) | ReadFile(_) | Readlink(_) | GetXattr(_) | ListXattr(_));
+        if !reads_entry && !matches!(op, Readdir(_) | ListChanges(_) | SummarizeTree(_)) {
             return None;
         }
         let path = self.last_run.snapshot_path.clone()?;
@@ -102,6 +101,14 @@ impl PathRead {
                 Ok((top, tree.entered.ok_or_else(|| invalid("the target of ListChanges names no snapshot"))?))
             })?;
             self.changes = Some(Box::new(ChangesRead::new(&self.request.map, snapshot, top, request)?));
+        }
+        if let Some(Op::SummarizeTree(request)) = op {
+            let who = Credentials::new(request.caller.as_ref());
+            let (_, dir) = read_tree(&mut self.request, context, &self.dir, |tree| find(tree, who, None, true))?;
+            if !is_dir(&dir) {
+                return Err(Errno::ENOTDIR.into());
+            }
+            return summarize(context, request, &dir).map(Reply::SummarizeTree);
         }
         if let Some(changes) = &mut self.changes {
             return changes.run(context).map(Reply::ListChanges);

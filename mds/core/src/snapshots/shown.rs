@@ -105,6 +105,8 @@ impl Shown {
             is_unfilled: false,
             lasting_ino: self.lasting_ino.0,
             origin_id: self.origin_id(),
+            inherited_ino: 0,
+            origin_snapshot: 0,
             ..attr(self.id, &self.inode)
         }
     }

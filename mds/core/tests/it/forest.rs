@@ -21,6 +21,7 @@ mod replacements;
 mod run;
 mod snapshots;
 mod subtrees;
+mod summaries;
 mod sweep;
 mod transaction;
 mod trash;
@@ -93,6 +94,8 @@ pub struct Forest {
     objects: Objects,
     snapshots: snapshots::Snapshots,
     indexes: indexes::Indexes,
+    /// The inode number of each node that was seen, by itself or through a clone.
+    numbers: BTreeMap<Id, u64>,
     sweep: sweep::Sweep,
     trash: trash::Trashes,
     /// The top directories of the clones in the model, each with its end.
@@ -140,6 +143,7 @@ impl Forest {
             objects: Objects::default(),
             snapshots: snapshots::Snapshots::default(),
             indexes: indexes::Indexes::default(),
+            numbers: BTreeMap::new(),
             sweep: sweep::Sweep::default(),
             trash: trash::Trashes::default(),
             clones: BTreeMap::new(),

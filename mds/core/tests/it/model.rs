@@ -34,6 +34,10 @@ pub struct Node {
     pub xattrs: BTreeMap<String, Vec<u8>>,
     /// A clone has made the node.
     pub is_cloned: bool,
+    /// The node from which the first clone on the way to this one was made. A directory has none.
+    pub first_source: Option<Id>,
+    /// A clone has split the hard links of the source.
+    pub was_linked: bool,
     /// The last user who has cloned the node with limits, and whether root has made an exact copy since.
     pub taker: Option<(u32, bool)>,
     /// A clone has left out entries of this directory. Its counts include them until it is filled.
@@ -109,6 +113,8 @@ impl Model {
             ctime: 0,
             xattrs: BTreeMap::new(),
             is_cloned: false,
+            first_source: None,
+            was_linked: false,
             taker: None,
             lacks_entries: false,
         };

@@ -5,6 +5,7 @@ use pando_proto::{Ino, Rank, ShardId};
 
 use super::{Applied, check_token};
 use crate::command::{AllocateInos, CommandError, CommandValue};
+use crate::features::Feature;
 use crate::map::{ClusterMap, InoGrant};
 
 /// First number for files. Lower numbers are reserved; number 1 in shard 0 is the root directory.
@@ -33,7 +34,7 @@ pub(super) fn allocate(map: &mut ClusterMap, command: &AllocateInos) -> Applied 
     if let Some(grant) = map.ino_grants.iter().find(repeated) {
         return Ok((false, CommandValue::Inos(grant.first, grant.count)));
     }
-    let next = map.ino_cursors.get(&shard).copied().unwrap_or(FIRST_NUMBER);
+    let next = next_number(map, shard);
     let count = command.count.min(MAX_COUNT).min((1 << INO_NUMBER_BITS) - next);
     let first = Ino::new(shard, next).filter(|_| count > 0).ok_or(CommandError::NoInosLeft(command.shard))?;
     map.ino_cursors.insert(shard, next + count);
@@ -42,4 +43,14 @@ pub(super) fn allocate(map: &mut ClusterMap, command: &AllocateInos) -> Applied 
     let surplus = map.ino_grants.len().saturating_sub(MAX_GRANTS);
     map.ino_grants.drain(..surplus);
     Ok((true, CommandValue::Inos(first, count)))
+}
+
+/// Returns the first number of the next range of a shard.
+fn next_number(map: &ClusterMap, shard: ShardId) -> u64 {
+    // R151: git compares only the lower 32 bits of an inode number, which lack the shard. So all shards count together.
+    let next = match map.supports(Feature::InheritedNumbers) {
+        true => map.ino_cursors.values().max(),
+        false => map.ino_cursors.get(&shard),
+    };
+    next.copied().unwrap_or(FIRST_NUMBER)
 }

@@ -284,6 +284,17 @@ fn ino_ranges_are_disjoint_and_belong_to_one_process() {
 }
 
 #[test]
+fn r151_no_two_shards_get_the_same_lower_bits() {
+    let mut map = cluster(1, 1);
+    step(&mut map, &register_rank(0, 1)).unwrap();
+    map.feature_level = crate::FEATURE_LEVEL;
+    for (shard, nonce, first) in [(0, 1, 16), (5, 2, (5 << 48) + 116), (0, 3, 216)] {
+        let ask = AllocateInos { shard, rank: 0, incarnation: 1, count: 100, nonce: vec![nonce] };
+        assert_eq!(map.apply(&Command::AllocateInos(ask)).unwrap().value, CommandValue::Inos(Ino(first), 100));
+    }
+}
+
+#[test]
 fn settings_have_names_and_ranges() {
     let mut map = cluster(1, 1);
     let set = |name: &str, value: &str| Command::SetSetting(SetSetting { name: name.into(), value: value.into() });

@@ -20,6 +20,7 @@ use crate::excerpt::{Excerpt, collect_all, for_shell};
 use crate::inode::{Inode, encode, is_dir, unfilled};
 use crate::interrupt::OpResult;
 use crate::records::Key;
+use crate::snapshots::generations::add_copy_costs;
 use crate::snapshots::slice::read_copies;
 use crate::snapshots::{Places, copy_for};
 use crate::sweep::Batch;
@@ -272,12 +273,15 @@ impl OpenDir {
             head.pages.push(start);
         }
         add_sample(head, &inode);
+        add_copy_costs(&mut head.copy_costs, &inode, below.as_ref());
+        head.linked_names = head.linked_names.saturating_add(inode.was_linked.into());
         let descendants = below.as_ref().map_or(0, |below| below.descendants);
         if let Some(below) = below {
             // The directory may be an unfilled clone in the snapshot, whose takers apply to all below it.
             let takers = inode.origin.as_deref().map_or(&[][..], |origin| &origin.takers);
             head.is_unusable |= !admits(&below, takers);
             head.descendant_directories = head.descendant_directories.saturating_add(below.descendant_directories);
+            head.linked_names = head.linked_names.saturating_add(below.linked_names);
             head.has_unsampled |= below.has_unsampled;
             head.has_outside_links |= below.has_outside_links;
             for sample in below.samples.into_iter().filter_map(|sample| copy_for(takers, sample)) {

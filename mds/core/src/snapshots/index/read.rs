@@ -7,13 +7,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_proto::mds::{DerivedRange, IndexEntry, IndexHead, IndexPage, Origin, RangeRecord};
+use pando_proto::snapshots::number_below;
 use pando_proto::{Error, Ino};
 
 use super::{DERIVED_STAMP, IndexCache, IndexedDir};
 use crate::Namespace;
 use crate::api::{Fetch, Fetched};
 use crate::excerpt::{Excerpt, Scan, collect_all, for_shell};
-use crate::inode::{Inode, decode_inode, encode, unfilled};
+use crate::inode::{Inode, decode_inode, encode, is_dir, unfilled};
 use crate::interrupt::{OpResult, corrupt};
 use crate::pipeline::redo::decode_record;
 use crate::records::Key;
@@ -130,6 +131,10 @@ impl DerivedDir {
         let inode = copy_for(&self.origin.takers, decode_inode(self.ino, &entry.inode)?);
         let mut inode = inode.ok_or_else(|| self.damaged())?;
         inode.name = Bytes::copy_from_slice(&entry.name);
+        // R151: a page of release 0.5 lacks this number. Any number will do that all clones of the page share.
+        if inode.inherited_ino == 0 && !is_dir(&inode) {
+            inode.inherited_ino = number_below(Ino(self.origin.ino), &entry.name).0;
+        }
         if let Some(origin) = inode.origin.as_mut().filter(|_| entry.descendants > 0) {
             origin.range = Some(DerivedRange { first: *first_below, count: entry.descendants, ..self.range });
         }

@@ -1,6 +1,6 @@
 //! The inode that a clone gets, for each kind of user and of source (R75, R106).
 
-use pando_mds_core::snapshots::{copy_for, sharing};
+use pando_mds_core::snapshots::{copy_for, harms_of, sharing};
 use pando_proto::Ino;
 use pando_proto::generation::with_vintage;
 use pando_proto::mds::FileKind::{BlockDevice, CharDevice, Directory, Fifo, File, Symlink};
@@ -61,6 +61,41 @@ fn r106_a_copy_has_the_owner_and_the_privileges_that_its_taker_may_give() {
     ] {
         let found = copy_for(std::slice::from_ref(taker), inode(kind, source));
         assert_eq!(found, copy.map(|copy| inode(kind, copy)), "{taker:?} {kind:?} {source:?}");
+    }
+}
+
+#[test]
+fn r106_a_taker_gets_its_own_entries_and_gives_its_group_nothing() {
+    let taker = Taker { takes_ownership: true, gets_own_entries: true, narrows_modes: true, ..member() };
+    for (kind, source, mode) in [
+        (Directory, (1, 1, 0), 0),
+        (File, (1, 1, 0o260), 0o260),
+        (File, (2, 10, 0o660), 0o600),
+        (Directory, (2, 10, 0o775), 0o755),
+        (File, (2, 2, 0o604), 0o600),
+    ] {
+        assert_eq!(copy_for(std::slice::from_ref(&taker), inode(kind, source)), Some(inode(kind, (1, 1, mode))));
+    }
+}
+
+#[test]
+fn r153_a_copy_harms_what_it_drops_or_takes_from_others() {
+    use CloneHarm::{Dropped, Taken, Unremovable};
+    let only_self = Taker { squashes_all: true, ..member() };
+    let no_root = Taker { squashes_root: true, ..member() };
+    for (taker, kind, source, harms) in [
+        (&member(), File, (2, 2, 0o600), &[][..]),
+        (&member(), CharDevice, (1, 1, 0o666), &[Dropped]),
+        (&no_root, File, (0, 0, 0o600), &[Dropped]),
+        (&no_root, File, (0, 0, 0o644), &[]),
+        (&no_root, Directory, (0, 0, 0o755), &[Unremovable]),
+        (&only_self, File, (2, 10, 0o600), &[Dropped]),
+        (&only_self, File, (2, 10, 0o664), &[Taken]),
+        (&only_self, File, (1, 2, 0o640), &[Taken]),
+        (&only_self, File, (1, 2, 0o644), &[]),
+        (&only_self, File, (1, 10, 0o640), &[]),
+    ] {
+        assert_eq!(harms_of(taker, &inode(kind, source)), harms, "{taker:?} {kind:?} {source:?}");
     }
 }
 
@@ -135,7 +170,14 @@ fn r106_a_copy_has_the_attributes_of_its_source_and_none_of_its_state() {
             is_being_written: true,
             ..visible.clone()
         };
-        let copy = InodeRecord { nlink: 1, version: 1, origin: origin.map(Box::new), ..visible };
+        let copy = InodeRecord {
+            nlink: 1,
+            version: 1,
+            origin: origin.map(Box::new),
+            inherited_ino: 5,
+            was_linked: true,
+            ..visible
+        };
         assert_eq!(sharing(snapshot, Ino(5), source), copy);
         assert_eq!(sharing(12, Ino(6), copy.clone()), copy, "origins form no chains");
     }

@@ -380,6 +380,7 @@ fn run(mut forest: Forest, steps: Vec<Step>) {
     if let Some(first) = forest.open_snapshots().into_iter().find(|it| forest.cluster.open_snapshot(*it).is_some()) {
         forest.take_snapshot(forest.snapshots.taken[&first].subtree, false);
         forest.check_changes();
+        forest.check_summaries();
     }
     forest.end();
 }

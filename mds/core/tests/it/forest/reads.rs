@@ -67,6 +67,9 @@ impl Forest {
         let op = |caller, target| Op::Stat(StatRequest { caller, target, follow });
         let found = self.read((source, step, path), op, |model| model.find(step.uid, path, follow));
         let Some((Reply::Stat(reply), id)) = found else { return };
+        if source == Source::Living {
+            self.check_inherited_number(&reply.attr.unwrap(), id);
+        }
         let model = self.model_of(source);
         check_attr(&reply.attr.unwrap(), model, id);
         check_narrowed_mode(&reply.attr.unwrap(), model, id);

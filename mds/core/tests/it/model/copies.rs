@@ -96,8 +96,9 @@ impl Model {
         node.copy_mode_to_acl();
     }
 
-    fn may_take_over(&self, uid: u32, id: Id) -> bool {
+    pub fn may_take_over(&self, uid: u32, id: Id) -> bool {
         match self.node(id).kind {
+            _ if self.node(id).uid == uid => true,
             FileKind::Directory => self.may(uid, id, 5),
             FileKind::File => self.may(uid, id, 4),
             _ => true,
@@ -108,6 +109,12 @@ impl Model {
         let is_dir = snapshot.is_dir(source);
         let nlink = if is_dir { 2 } else { 1 };
         let mut node = Node { parent, nlink, names: BTreeMap::new(), is_cloned: true, ..snapshot.node(source).clone() };
+        node.first_source = node.first_source.or(Some(source)).filter(|_| !is_dir);
+        node.was_linked |= !is_dir && snapshot.node(source).nlink > 1;
+        if takes_over && node.gid != uid {
+            node.mode &= !0o077 | ((node.mode >> 3 & node.mode & 7) * 0o011);
+            node.copy_mode_to_acl();
+        }
         // A program keeps its privileges only in an exact copy by root, or if they are those of the caller.
         let is_own = uid == node.uid && (node.mode & 0o2000 == 0 || uid == node.gid);
         if !is_dir && (takes_over || uid != 0 && !is_own) {
