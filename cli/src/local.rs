@@ -3,12 +3,14 @@
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use pando_proto::Errno;
 use rustix::fs::OFlags;
+
+use crate::attributes::Attributes;
 
 /// Symlinks in a row, as the kernel's limit.
 const MAX_LINKS: usize = 40;
@@ -131,12 +133,10 @@ impl Temporary {
 
     /// Gives the file its name, and the mode and owner of the one `before`; without that `mode`.
     pub fn take_place(self, file: &File, path: &Path, before: Option<&Metadata>, mode: Permissions) -> io::Result<()> {
-        let mode = match before {
-            Some(before) if keeps_owner(file, before)? => Permissions::from_mode(before.mode() & 0o7777),
-            Some(before) => Permissions::from_mode(before.mode() & 0o777),
-            None => mode,
-        };
-        file.set_permissions(mode)?;
+        match before {
+            Some(before) => drop(Attributes::of_local(before).set_owner_and_mode(file)?),
+            None => file.set_permissions(mode)?,
+        }
         self.rename_to(path)
     }
 
@@ -146,18 +146,6 @@ impl Temporary {
         fs::rename(temporary, path)?;
         self.path = None;
         Ok(())
-    }
-}
-
-/// Whether the file has the owner and group of the one before now: not everybody may give files away.
-fn keeps_owner(file: &File, before: &Metadata) -> io::Result<bool> {
-    let own = file.metadata()?;
-    if (own.uid(), own.gid()) == (before.uid(), before.gid()) {
-        return Ok(true);
-    }
-    match fchown(file, Some(before.uid()), Some(before.gid())) {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(false),
-        outcome => outcome.map(|()| true),
     }
 }
 
@@ -172,6 +160,8 @@ impl Drop for Temporary {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use super::*;
     use std::io::Write as _;
     use std::os::unix::fs::symlink;

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use pando_client::copy::Pieces;
 use pando_client::{Dir, FileKind, Metadata, ReadDirOptions};
 use pando_rpc::ParallelWalk;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -23,6 +24,7 @@ const MAX_MEMORY_KIB: usize = 64 << 10;
 pub const CHUNK_BYTES: u64 = 4 << 20;
 /// Largest number of chunks of a file that are under way.
 pub const MAX_PARALLEL_CHUNKS: usize = 8;
+pub const CHUNKS: Pieces = Pieces { bytes: CHUNK_BYTES, parallel: MAX_PARALLEL_CHUNKS };
 
 /// The content of a directory that is still to copy.
 pub struct Listing<E> {
@@ -307,7 +309,7 @@ mod tests {
             let is_deep = path.matches('/').count() > self.depth;
             let directories = if is_deep { Vec::new() } else { below("d") };
             let directories = directories.iter().map(|path| format!("{path}/")).collect();
-            let attributes = Attributes::of_local(&std::fs::metadata("/").unwrap()).unwrap();
+            let attributes = Attributes::of_local(&std::fs::metadata("/").unwrap());
             Ok(Listing { directories, files: below("f"), attributes: Some((path.into(), attributes)) })
         }
 

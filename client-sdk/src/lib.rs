@@ -43,6 +43,8 @@
 mod builder;
 mod cache;
 mod client;
+#[doc(hidden)]
+pub mod copy;
 mod disk;
 mod error;
 mod file;
@@ -76,8 +78,8 @@ pub use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
 pub use reconnect::{ReconnectingCache, ReconnectingClient};
 pub use replace::{ReplaceOptions, Replacement, StagedFile};
 pub use snapshots::{
-    CloneEnd, CloneInfo, CloneLifetime, CloneOptions, Difference, DifferenceKind, Snapshot, SnapshotList, SnapshotPath,
-    SnapshotSchedule, SnapshotVersion, SnapshotVersions,
+    CloneEnd, CloneInfo, CloneLifetime, CloneOptions, Difference, DifferenceKind, Promoted, Snapshot, SnapshotList,
+    SnapshotPath, SnapshotSchedule, SnapshotVersion, SnapshotVersions,
 };
 pub use trash::{PlannedEntry, RestoreChoice, RestoreOptions, RestorePlan, Restored, Trash, TrashEntry};
 #[doc(hidden)]

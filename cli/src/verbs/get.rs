@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use pando_client::copy::{DataSink, DataSource, FileData, copy_data};
 use pando_client::{Client, Dir, File, FileKind, Metadata, OpenOptions, ReadDirOptions};
 use pando_proto::Errno;
 use tokio::io::AsyncWriteExt as _;
@@ -28,7 +29,7 @@ use crate::local::{Place, Temporary, no_follow};
 use crate::session::{Session, finish};
 use crate::sparse;
 use crate::tree_copy::{
-    CHUNK_BYTES, Listing, MAX_PARALLEL_CHUNKS, MemoryLimit, Report, TreeCopy, copy_all, while_counting,
+    CHUNK_BYTES, CHUNKS, Listing, MAX_PARALLEL_CHUNKS, MemoryLimit, Report, TreeCopy, copy_all, while_counting,
 };
 use crate::verbs::cat;
 use crate::walk::LocalDir;
@@ -146,7 +147,7 @@ impl Get {
             } else {
                 Content::open(client.open(&args.remote).await?).await?
             };
-            let source = Source { path: &args.remote, mode: found.mode(), attributes, content };
+            let source = Source { path: &args.remote, mode: plain_mode(&found), attributes, content };
             return copy_file(source, &local, true).await;
         }
         if !args.recursive {
@@ -212,7 +213,7 @@ impl Get {
                 parent: Rc::clone(&parent),
                 name: found.file_name(),
                 kind: found.kind(),
-                mode: found.metadata().map_or(0o644, Metadata::mode),
+                mode: found.metadata().map_or(0o644, plain_mode),
                 size: found.metadata().map_or(0, Metadata::len),
                 linked: found.metadata().filter(|found| found.nlink() > 1).map(Metadata::ino),
                 attributes: self.attributes(&parent.from.join(found.file_name()), found.metadata()).await?,
@@ -259,6 +260,11 @@ impl TreeCopy for Get {
             .and_then(|dir| dir.set_attributes(&attributes))
             .map_err(|error| Failure::local(&copy, &error))
     }
+}
+
+/// Returns the mode of a new copy without `-p`.
+fn plain_mode(found: &Metadata) -> u32 {
+    Attributes::in_cluster(found).plain_mode(None)
 }
 
 /// Returns true for a pipe or a device, whose reader may be slow.
@@ -314,8 +320,7 @@ async fn copy_file(source: Source<'_>, to: &Path, follow: bool) -> Result<(), Fa
             let (temporary, made) = Temporary::beside(&path).map_err(|error| {
                 Failure::local(to, &io::Error::other(format!("no temporary file can be made beside it: {error}")))
             })?;
-            // Without setuid and setgid, because the copy has another owner.
-            let mode = fs::Permissions::from_mode(source.mode & 0o777);
+            let mode = fs::Permissions::from_mode(source.mode);
             let attributes = source.attributes.clone();
             let made = Arc::new(made);
             source.write_to_file(&made, to).await?;
@@ -331,25 +336,16 @@ async fn copy_file(source: Source<'_>, to: &Path, follow: bool) -> Result<(), Fa
 impl Source<'_> {
     /// Writes to a new file. Blocks of zeros become holes.
     async fn write_to_file(self, target: &Arc<fs::File>, to: &Path) -> Result<(), Failure> {
-        let local = |error| Failure::local(to, &error);
+        let sink = LocalSink { file: target, path: to };
         let size = match &self.content {
-            Content::Whole(data) => {
-                write_at(target, 0, data.clone()).await.map_err(local)?;
-                data.len() as u64
-            }
-            Content::Chunks(file, size) => {
-                let mut chunks = std::pin::pin!(self.chunks(file, *size));
-                let mut end = 0;
-                while let Some(data) = chunks.try_next().await? {
-                    let length = data.len() as u64;
-                    write_at(target, end, data).await.map_err(local)?;
-                    end += length;
-                }
-                end
+            Content::Whole(data) => sink.write(0, data.clone()).await.map(|()| data.len() as u64)?,
+            Content::Chunks(file, _) => {
+                let data = FileData::new(file)?;
+                copy_data(&data, &sink, CHUNKS).await.map(|()| DataSource::<Failure>::size(&data))?
             }
         };
-        // The file may end with a hole.
-        target.set_len(size).map_err(local)?;
+        // The last write may have left out its zeros.
+        sink.extend(size).await?;
         self.close().await
     }
 
@@ -385,11 +381,26 @@ impl Source<'_> {
     }
 }
 
-async fn write_at(target: &Arc<fs::File>, offset: u64, data: Bytes) -> io::Result<()> {
-    if data.len() <= SHORT_WRITE_BYTES {
-        return sparse::write_data(target, offset, &data);
+/// A new file on this machine.
+struct LocalSink<'a> {
+    file: &'a Arc<fs::File>,
+    path: &'a Path,
+}
+
+impl DataSink<Failure> for LocalSink<'_> {
+    async fn write(&self, offset: u64, data: Bytes) -> Result<(), Failure> {
+        let is_short = data.len() <= SHORT_WRITE_BYTES;
+        let file = Arc::clone(self.file);
+        let write = move || sparse::write_data(&file, offset, &data);
+        let written = if is_short {
+            write()
+        } else {
+            tokio::task::spawn_blocking(write).await.map_err(io::Error::other).flatten()
+        };
+        written.map_err(|error| Failure::local(self.path, &error))
     }
-    let target = Arc::clone(target);
-    let writing = tokio::task::spawn_blocking(move || sparse::write_data(&target, offset, &data));
-    writing.await.map_err(io::Error::other)?
+
+    async fn extend(&self, size: u64) -> Result<(), Failure> {
+        self.file.set_len(size).map_err(|error| Failure::local(self.path, &error))
+    }
 }

@@ -8,7 +8,6 @@ mod content;
 mod tree;
 
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,7 +89,7 @@ async fn all(put: &Put, args: &PutArgs) -> Result<(), Failure> {
     let local = |error| Failure::local(&args.local, &error);
     if found.is_symlink() {
         let target = std::fs::read_link(&args.local).map_err(local)?;
-        return put.symlink(&target, &remote, put.attributes(&found).map_err(local)?).await;
+        return put.symlink(&target, &remote, put.attributes(&found)).await;
     }
     let source = std::fs::File::open(&args.local).map_err(local)?;
     if found.is_file() {
@@ -121,8 +120,8 @@ enum Links {
 
 impl Put {
     /// Returns the attributes that the copy of a symlink gets: none without `-p`.
-    fn attributes(&self, found: &std::fs::Metadata) -> std::io::Result<Option<Attributes>> {
-        self.preserve.then(|| Attributes::of_local(found)).transpose()
+    fn attributes(&self, found: &std::fs::Metadata) -> Option<Attributes> {
+        self.preserve.then(|| Attributes::of_local(found))
     }
 
     /// Creates a symlink. It replaces anything but a directory.
@@ -137,9 +136,10 @@ impl Put {
     /// Copies a regular file, and returns its size.
     async fn file(&self, source: std::fs::File, from: &Path, to: &Path, links: Links) -> Result<u64, Failure> {
         let found = source.metadata().map_err(|error| Failure::local(from, &error))?;
-        let (mode, size) = (found.permissions().mode() & 0o7777, found.len());
-        let attributes = self.preserve.then(|| Attributes::of_file(&source)).transpose();
-        let attributes = attributes.map_err(|error| Failure::local(from, &error))?;
+        let size = found.len();
+        let attributes = Attributes::of_file(&source).map_err(|error| Failure::local(from, &error))?;
+        let mode = attributes.plain_mode(self.client.caller().map(|caller| caller.uid));
+        let attributes = self.preserve.then_some(attributes);
         if let Some(attributes) = &attributes {
             attributes.check_for(&self.client, from)?;
         }

@@ -4,12 +4,12 @@
 
 use bytes::Bytes;
 use futures_util::future::try_join;
-use pando_client::Dir;
+use pando_client::{Dir, copy};
 use pando_cluster_map::Feature;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::put_file_request::Content;
 use pando_proto::mds::{
-    Attr, Condition, Digest, FileKind, LinkRequest, OpenFlag, RenameMode, RenameRequest, Target, Xattr, XattrMode,
+    Attr, Condition, Digest, FileKind, LinkRequest, OpenFlag, RenameMode, RenameRequest, Target, Xattr,
 };
 use pando_proto::{Errno, Reason, acl, shown};
 
@@ -18,9 +18,6 @@ use crate::error::{MirrorError, Result};
 use crate::own_names::{PREFIX, Proof, UNFINISHED_MODE};
 use crate::request::{request, stat, wrong_answer};
 use crate::transfer::{Transfer, count};
-
-/// A change of the owner removes this attribute.
-const CAPABILITY_XATTR: &[u8] = b"security.capability";
 
 /// Follows a path name by name. Returns its last name, with the directory of that.
 pub(crate) async fn find(top: &Dir, path: &[u8]) -> Result<(Dir, Bytes)> {
@@ -129,9 +126,7 @@ async fn without_acls(dir: &Dir, name: &[u8], created: Option<Attr>) -> Result<D
     let created = created.ok_or_else(wrong_answer)?;
     let inode = dir.child(name, created.ino);
     if created.mode_with_acl.is_some() {
-        for name in acl::XATTRS {
-            request!(&inode, RemoveXattr, RemoveXattrRequest { name: name.into() })?;
-        }
+        copy::Target::of(&inode).remove_acls().await?;
     }
     Ok(inode)
 }
@@ -204,11 +199,9 @@ async fn try_create_large(transfer: &Transfer, dir: &Dir, name: &[u8], wanted: &
     let place = &dir.below(name);
     let shown_dir = dir.clone().shown_as(dir.below(wanted.name()).shown_path());
     let stored_bytes = wanted.attr.size.saturating_sub(wanted.attr.hole_bytes);
-    let mut file = shown_dir.create_unnamed(UNFINISHED_MODE, stored_bytes).await?;
+    let file = shown_dir.create_unnamed(UNFINISHED_MODE, stored_bytes).await?;
     let inode = without_acls(dir, name, Some(*file.last_metadata()?.as_proto())).await?;
-    if transfer.copy(&wanted.open().await?, &file).await? < wanted.attr.size {
-        file.set_len(wanted.attr.size).await?;
-    }
+    transfer.copy(&wanted.open().await?, &file).await?;
     set_attributes(&inode, None, wanted).await?;
     match has_seals(dir) {
         true => put(place, Content::Unnamed(inode.ino()), wanted.seal()).await.map(drop)?,
@@ -230,22 +223,10 @@ pub(crate) async fn set_attributes(inode: &Dir, present: Option<&Entry>, wanted:
     let sets_owner =
         present.is_none_or(|it| permissions(&it.attr) != permissions(&wanted.attr)) || access(old) != access(new);
 
-    // 1. The narrowed mode allows nobody more than the ACL that follows (R101).
-    let Attr { uid, gid, mode, atime, mtime, .. } = wanted.attr;
-    let [uid, gid, mode] = if sets_owner { [uid, gid, mode].map(Some) } else { [None; 3] };
-    request!(inode, SetAttr, SetAttrRequest { uid, gid, mode, atime: Some(atime), mtime: Some(mtime) })?;
+    let before = present.map(|_| copy::Present { xattrs: old, has_permissions: !sets_owner });
+    copy::Target::of(inode).set_exactly(&copy::Attributes::of(&wanted.attr, new.to_vec()), before).await?;
 
-    // 2. The old values go first, because all values of an inode share a limit.
-    let is_removed = |xattr: &Xattr| sets_owner && xattr.name == CAPABILITY_XATTR && !wanted.is_dir();
-    for xattr in old.iter().filter(|xattr| !new.contains(xattr) && !is_removed(xattr)) {
-        request!(inode, RemoveXattr, RemoveXattrRequest { name: xattr.name.clone() })?;
-    }
-    let is_altered = |xattr: &Xattr| is_removed(xattr) || sets_owner && xattr.name == acl::ACCESS_XATTR;
-    for Xattr { name, value } in new.iter().filter(|xattr| !old.contains(xattr) || is_altered(xattr)).cloned() {
-        request!(inode, SetXattr, SetXattrRequest { name, value, mode: XattrMode::Set.into() })?;
-    }
-
-    // 3. The digest of a directory comes last, because the steps above end the mark of an implicit one (R149).
+    // The digest of a directory comes last, because the other attributes end the mark of an implicit one (R149).
     let is_implicit = wanted.is_dir() && wanted.attr.digest == Some(Digest::IMPLICIT) && has_seals(inode);
     if is_implicit && (sets_owner || old != new) || present.is_some_and(|present| present.lacks_mark_of(wanted)) {
         let content = Some(Content::Directory(true));

@@ -6,15 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::try_join;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_client::File;
+use pando_client::copy::{DataSink, FileData, Pieces, copy_data};
 use tokio::sync::{Mutex, MutexGuard, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::entry::Entry;
-use crate::error::Result;
+use crate::error::{MirrorError, Result};
 
 /// The contents that are under way, and the names on which a pass works.
 const WINDOW_BYTES: u32 = 64 << 20;
@@ -29,9 +30,8 @@ const MIN_LARGE_FILE_BYTES: u64 = 256 << 10;
 pub(crate) const NAME_BYTES: u64 = 256;
 /// The unused bandwidth of this time may be used later. Timers are too coarse for single small files.
 const BURST_TIME: Duration = Duration::from_millis(50);
-/// Blocks of zeros are not written, unless fewer than this lie between two blocks with data.
+/// A hash leaves out the blocks of this size that have only zeros.
 const BLOCK_BYTES: usize = 4096;
-const MIN_HOLE_BYTES: usize = 64 << 10;
 
 /// The work of all rounds of a process.
 #[derive(Debug, Default)]
@@ -66,18 +66,30 @@ pub(crate) struct Transfer {
     removals: [Mutex<()>; 32],
 }
 
-/// Returns the ranges of some data that have to be written to a new file.
-fn without_holes(data: &[u8]) -> Vec<Range<usize>> {
-    let mut ranges = Vec::<Range<usize>>::new();
-    for (index, block) in data.chunks(BLOCK_BYTES).enumerate() {
-        let start = index * BLOCK_BYTES;
-        match ranges.last_mut() {
-            _ if *block == [0; BLOCK_BYTES][..block.len()] => {}
-            Some(last) if start - last.end < MIN_HOLE_BYTES => last.end = start + block.len(),
-            _ => ranges.push(start..start + block.len()),
-        }
+/// A new file at the target, which takes data within the limits.
+struct LimitedFile<'a> {
+    transfer: &'a Transfer,
+    file: &'a File,
+}
+
+impl DataSink<MirrorError> for LimitedFile<'_> {
+    const MAKES_HOLES: bool = true;
+
+    async fn admit(&self, bytes: u64) -> impl Sized {
+        self.transfer.reserve(bytes).await
     }
-    ranges
+
+    async fn write(&self, offset: u64, data: Bytes) -> Result<()> {
+        let length = data.len() as u64;
+        self.transfer.pace(length).await;
+        self.file.write_bytes_at(offset, data).await?;
+        count(&self.transfer.counters.sent_bytes, length);
+        Ok(())
+    }
+
+    async fn extend(&self, size: u64) -> Result<()> {
+        self.file.extend(size).await
+    }
 }
 
 impl Transfer {
@@ -172,43 +184,16 @@ impl Transfer {
         Ok(hash)
     }
 
-    /// Copies the data of a file to a new one. Returns the end of the last write.
-    pub async fn copy(&self, from: &File, to: &File) -> Result<u64> {
-        let piece_bytes = self.piece_bytes();
-        let end = Cell::new(0);
-        let copy_piece = async |(start, length): (u64, u64)| {
-            let _reserved = self.reserve(length).await;
-            let data = from.read_at(start, length as usize).await?;
-            for range in without_holes(&data) {
-                self.pace(range.len() as u64).await;
-                to.write_bytes_at(start + range.start as u64, data.slice(range.clone())).await?;
-                count(&self.counters.sent_bytes, range.len() as u64);
-                end.set(end.get().max(start + range.end as u64));
-            }
-            Result::<()>::Ok(())
-        };
-        let pieces_of = |Range { start, end }: Range<u64>| {
-            (start..end).step_by(piece_bytes as usize).map(move |at| (at, piece_bytes.min(end - at)))
-        };
-        let pieces = stream::iter(from.data_ranges().await?.into_iter().flat_map(pieces_of));
-        pieces.map(copy_piece).buffer_unordered(PARALLEL_PIECES).try_collect::<()>().await?;
-        Ok(end.get())
+    /// Copies the data of a file to a new one.
+    pub async fn copy(&self, from: &File, to: &File) -> Result<()> {
+        let pieces = Pieces { bytes: self.piece_bytes(), parallel: PARALLEL_PIECES };
+        copy_data(&FileData::new(from)?, &LimitedFile { transfer: self, file: to }, pieces).await
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn long_runs_of_zeros_become_holes() {
-        let mut data = vec![0; 200_001];
-        assert_eq!(without_holes(&data), []);
-        for at in [5000, 20_000, 200_000] {
-            data[at] = 1;
-        }
-        assert_eq!(without_holes(&data), [4096..20_480, 196_608..200_001]);
-    }
 
     #[tokio::test(start_paused = true)]
     async fn parallel_copies_share_the_bandwidth_and_a_pause_saves_none() {

@@ -16,7 +16,7 @@ pub enum Kind {
     Stream = 3,
     /// A change of an object whose outcome is unknown: its number, pool, inode, index and generation.
     Mutation = 4,
-    /// A change that has succeeded and is not durable: an inode. Its name.
+    /// A change that has succeeded and is not durable: an inode, and up to two directories whose entries it changes. Its name.
     Change = 5,
     /// Such a change of a lock: the inode, the owner, and 1 for flock(2).
     LockChange = 6,
@@ -40,7 +40,7 @@ pub enum Kind {
     LockHolder = 36,
     /// A request that waits for a lock: its id, thread, inode and handle, and the six words of the lock.
     LockWait = 37,
-    /// Any request that waits: its id, and for a write its inode.
+    /// Any request that waits: its id, for a write its inode, and 1 for a lookup.
     Request = 38,
     /// A directory that the kernel has: its inode, parent and lookups. Its name.
     Directory = 39,
@@ -50,18 +50,20 @@ pub enum Kind {
     SnapshotNode = 41,
     /// The locks of a file in a snapshot: its inode. For each lock, the handle and six words.
     SnapshotLocks = 42,
-    /// A crash has lost changes: the time of the last request before it.
+    /// A crash has lost changes: the time of the last request before it. The ids of the sessions that it stops.
     Loss = 43,
     /// The process has ended in order. For each file whose pages are valid: inode, version, ctime and size.
     Parked = 44,
     /// An append of such a process that awaits pieces: the handle, the thread, and the two offsets of the rest. The pieces.
     Append = 45,
-    /// A process group whose changes may not be durable: its id.
+    /// Only from release 0.5, and ignored: a process group whose changes may not be durable.
     Job = 46,
-    /// Such a group from before a loss, which has got no error yet: its id.
+    /// Only from release 0.5, and ignored: such a group from before a loss.
     UntoldJob = 47,
     /// The last attributes of an inode that is no file: its number, mode, owner, group, device, size and mtime.
     Attributes = 48,
     /// A page of a large listing: its directory. Its names, with `/` between them.
     ListedPage = 49,
+    /// A file or directory that has lost changes in a crash: its inode.
+    Damaged = 50,
 }

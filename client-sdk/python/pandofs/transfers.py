@@ -5,7 +5,7 @@ import errno
 import os
 import stat
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
 from typing import Any
@@ -14,7 +14,7 @@ from fsspec.callbacks import Callback, NoOpCallback
 from fsspec.implementations.local import LocalFileSystem, make_path_posix
 from fsspec.utils import other_paths
 
-from pandofs import patterns, transaction, urls
+from pandofs import _native, patterns, transaction, urls
 from pandofs.connection import checked, name_path, named
 from pandofs.patterns import Info
 
@@ -209,12 +209,20 @@ class Transfer:
                     progress.relative_update(item.size)
             self.callback.relative_update(1)
 
-    def stream(self, read: Callable[[int], bytes], write: Callable[[bytes], object], progress: Callback) -> None:
-        while block := read(_BLOCK_BYTES):
+    def stream(self, source: Any, target: Any, progress: Callback, makes_holes: bool) -> None:
+        size = 0
+        while block := source.read(_BLOCK_BYTES):
             if self.has_failed.is_set():
                 raise OSError(errno.ECANCELED, "the transfer has failed at another file")
-            write(block)
+            for start, end in _native.without_zeros(block) if makes_holes else [(0, len(block))]:
+                if makes_holes:
+                    target.seek(size + start)
+                target.write(block[start:end])
+            size += len(block)
             progress.relative_update(len(block))
+        if makes_holes and target.tell() < size:
+            target.seek(size - 1)
+            target.write(b"\0")
 
 
 def _batches(files: Sequence[Item]) -> Iterator[list[Item]]:
@@ -280,7 +288,7 @@ class Get(Transfer):
 
     def copy_large(self, item: Item, progress: Callback) -> None:
         with self.fs.open(item.source, "rb", **self.options) as source, self._create(item) as target:
-            self.stream(source.read, target.write, progress)
+            self.stream(source, target, progress, makes_holes=stat.S_ISREG(os.fstat(target.fileno()).st_mode))
 
 
 class Put(Transfer):
@@ -319,7 +327,8 @@ class Put(Transfer):
         self._make_parents([item])
         mode = "xb" if self.mode == "create" else "wb"
         with self._open(item) as source, self.fs.open(item.target, mode, **self.options) as target:
-            self.stream(source.read, target.write, progress)
+            found = os.fstat(source.fileno())
+            self.stream(source, target, progress, makes_holes=found.st_blocks * 512 < found.st_size)
 
 
 class Copy(Transfer):

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use pando_client::copy::{Attributes, Pieces, copy_file_data};
 use pando_client::{Client, Errno, OpenOptions, Reason, ReplaceOptions, Result};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -17,8 +18,6 @@ const LARGE_BYTES: u64 = 256 << 10;
 const MAX_BYTES_UNDER_WAY: usize = 128 << 20;
 /// A larger file counts with this size, because the SDK reads and writes it in such steps.
 const STEP_BYTES: u64 = 32 << 20;
-/// Bytes that a copy reads and writes at a time.
-const COPY_STEP_BYTES: usize = 16 << 20;
 
 /// Runs many calls at a time. The results have the order of the calls.
 ///
@@ -121,26 +120,17 @@ async fn write(
 
 /// Copies a file. The copy appears all at once.
 pub async fn copy(client: &Client, from: &Path, to: &Path, creation: Creation) -> Result<()> {
-    let step = COPY_STEP_BYTES as u64;
-    let first = client.read_range_with(from, |size| if size <= step { 0..size } else { 0..0 }).await?;
-    let mode = first.metadata.mode() & 0o777 & !creation.umask;
-    let options = ReplaceOptions::default().mode(mode).size_hint(first.metadata.len());
-    if first.metadata.len() <= step {
+    let first = client.read_range_with(from, |size| if size <= LARGE_BYTES { 0..size } else { 0..0 }).await?;
+    let mode = Attributes::of(first.metadata.as_proto(), Vec::new()).plain_mode(None, None) & !creation.umask;
+    let options = ReplaceOptions::default().mode(mode).size_hint(first.metadata.stored_len());
+    if first.metadata.len() <= LARGE_BYTES {
         return creation.run(client, to, || client.replace_with(to, first.data.clone(), options)).await;
     }
     // An open file keeps its content if somebody replaces it.
     let source = client.open(from).await?;
     let mut copy = creation.run(client, to, || client.begin_replacement(to, options)).await?;
-    let mut offset = 0;
-    loop {
-        let data = source.read_at(offset, COPY_STEP_BYTES).await?;
-        if data.is_empty() {
-            return copy.commit().await;
-        }
-        let length = data.len() as u64;
-        copy.file().write_bytes_at(offset, data).await?;
-        offset += length;
-    }
+    copy_file_data(&source, copy.file(), Pieces::default()).await?;
+    copy.commit().await
 }
 
 /// Appends to a file, which is created if it is missing. Returns the offset of the data.

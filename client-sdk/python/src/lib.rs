@@ -29,6 +29,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<connection::Source>()?;
     module.add_class::<writer::Writer>()?;
     module.add_function(wrap_pyfunction!(connection::choose_cluster, module)?)?;
+    module.add_function(wrap_pyfunction!(writer::without_zeros, module)?)?;
     module.add_function(wrap_pyfunction!(worker::before_fork, module)?)?;
     module.add_function(wrap_pyfunction!(worker::after_fork_in_parent, module)?)?;
     module.add_function(wrap_pyfunction!(worker::after_fork_in_child, module)?)

@@ -328,3 +328,22 @@ def test_partitioned_parquet(cluster, fs, top):
     frame[:3].to_csv(f"{url}.csv.gz", index=False)
     assert pandas.read_csv(f"{url}.csv.gz").equals(frame[:3])
     assert fsspec.get_mapper(url).getitems(["none"], on_error="omit") == {}
+
+
+def test_a_copy_keeps_holes_and_gets_no_privileges(cluster, fs, top, tmp_path):
+    with open(tmp_path / "program", "wb") as file:
+        file.write(b"start")
+        file.truncate(50 << 20)
+    (tmp_path / "program").chmod(0o6755)
+    fs.mkdirs(top, exist_ok=True)
+    cluster.pando("put", "-p", tmp_path / "program", f"{top}/program")
+    fs.cp(f"{top}/program", f"{top}/copy")
+    fs.put(str(tmp_path / "program"), f"{top}/put")
+    fs.get(f"{top}/program", str(tmp_path / "got"))
+    for name in ("copy", "put"):
+        [found] = cluster.pando("stat", f"{top}/{name}")
+        assert (found["mode"] & 0o6000, found["size"]) == (0, 50 << 20)
+        assert cluster.pando("du", f"{top}/{name}")[0]["bytes"] < 5 << 20
+    got = (tmp_path / "got").stat()
+    assert (got.st_mode & 0o6000, got.st_size) == (0, 50 << 20)
+    assert got.st_blocks < 10_000

@@ -1,4 +1,4 @@
-"""A program that uses `pandofs` as it was at commit 5e152c7b. If it fails, change the package, and not this file."""
+"""Programs that use `pandofs` as it was at 5e152c7b and 40230585. If one fails, change the package, and not this file."""
 
 import pickle
 from datetime import datetime
@@ -52,3 +52,26 @@ def test_a_program_of_5e152c7b_gets_its_results(cluster, top):
     fs.copy(f"{top}/moved/a", f"{top}/copy")
     fs.rm(f"{top}/moved", recursive=True)
     assert fs.ls(top, detail=False) == [f"{top}/{name}" for name in ["copy", "set", "text"]]
+
+
+def test_a_program_of_40230585_gets_its_results(cluster, top, tmp_path):
+    options = {"umask": 0o027, "as_caller": False, "cache_dir": tmp_path / "cache", "cache_dir_bytes": "64M"}
+    fs = pandofs.PandoFileSystem(cluster.mons, timeout=DEADLINE, **options)
+    fs.pipe({f"{top}/set/a.txt": b"first", f"{top}/set/b.bin": b"second"})
+    assert fs.info(f"{top}/set/a.txt")["mode"] == 0o640
+    fs.chmod(f"{top}/set/a.txt", 0o604)
+    fs.chown(f"{top}/set/a.txt", uid=1000, gid=1001)
+    info = fs.info(f"{top}/set/a.txt")
+    assert (info["mode"], info["uid"], info["gid"]) == (0o604, 1000, 1001)
+    fs.symlink("missing", f"{top}/link")
+    assert (fs.islink(f"{top}/link"), fs.lexists(f"{top}/link"), fs.exists(f"{top}/link")) == (True, True, False)
+    assert pandofs.Dataset(f"{top}/set/*.txt", fs=fs).__getitems__([0]) == [b"first"]
+
+    snapshot = fs.create_snapshot(f"{top}/set", "v1")
+    fs.rm(f"{top}/set/a.txt")
+    before = fs.roll_back(f"{top}/set", "v1")
+    assert isinstance(before, pandofs.Snapshot) and not fs.exists(f"{before.path}/a.txt")
+    assert fs.cat_file(f"{top}/set/a.txt") == b"first"
+    fs.clone(snapshot.path, f"{top}/clone", keep=3600)
+    [clone] = cluster.pando("clone", "--list", f"{top}/clone")
+    assert clone["ends_ns"] > clone["created_ns"]

@@ -77,7 +77,8 @@ impl Cache {
         self.sync_logs(&subtrees, patience).await.and(written)
     }
 
-    fn report_losses(&self) -> Result<()> {
+    /// Fails if changes were lost since the last call, or since the last [`sync`](Self::sync).
+    pub fn report_losses(&self) -> Result<()> {
         match self.lock().report_all_losses() {
             Some(errno) => Err(lost_changes(errno)),
             None => Ok(()),

@@ -7,7 +7,7 @@ use pando_notes::{Kind, Note, Notes};
 use pando_proto::Ino;
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{FileKind, LogEntry, Operation};
+use pando_proto::mds::{FileKind, InodeRecord, LogEntry, Operation};
 
 /// The place in which a change waits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +46,12 @@ impl Unstored {
                 let Some(lock) = request.lock.filter(|_| !request.announces_close) else { return };
                 self.notes.add(Kind::LockChange, &[ino.0, lock.owner, lock.is_flock.into()])
             }
-            _ => self.notes.add_with(Kind::Change, &[ino.0], inode.map_or(&[], |inode| &inode.name)),
+            _ => {
+                let is_dir = |inode: Option<&InodeRecord>| inode.is_some_and(|it| it.kind() == FileKind::Directory);
+                let mut dirs = change.inodes().filter(|(_, inode)| is_dir(*inode)).map(|(dir, _)| dir.0);
+                let words = [ino.0, dirs.next().unwrap_or(0), dirs.next().unwrap_or(0)];
+                self.notes.add_with(Kind::Change, &words, inode.map_or(&[], |inode| &inode.name))
+            }
         };
         self.waiting.insert(Waiting::InLog(batch), note);
     }

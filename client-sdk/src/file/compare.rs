@@ -1,4 +1,4 @@
-//! The parts of a file in a snapshot that have data, and the comparison of two such files. Internal to Pando.
+//! The parts of a file that have data, and the comparison of two files in snapshots. Internal to Pando.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,25 +11,30 @@ use crate::Result;
 /// The pieces of one comparison that are read at the same time.
 const PARALLEL_PIECES: usize = 4;
 
+/// Adds the bytes below `size` that some objects have to the ranges of earlier objects.
+pub(crate) fn add_object_ranges(ranges: &mut Vec<Range<u64>>, indexes: &[u64], object_size: u64, size: u64) {
+    for start in indexes.iter().map(|index| index * object_size) {
+        let end = size.min(start.saturating_add(object_size));
+        match ranges.last_mut() {
+            Some(last) if last.end == start => last.end = end,
+            _ => ranges.push(start..end),
+        }
+    }
+}
+
 #[doc(hidden)]
 impl File {
     /// Returns the ranges that are no holes, in their order.
     pub async fn data_ranges(&self) -> Result<Vec<Range<u64>>> {
         let (placement, size) = self.open.snapshot();
-        let mut ranges = Vec::<Range<u64>>::new();
+        let mut ranges = Vec::new();
         if !self.is_in_objects() || size <= placement.object_size {
             ranges.push(0..size);
             return Ok(ranges);
         }
         let mut scan = ObjectScan::new(self.open.objects(&placement), 0..size);
         while let Some(page) = self.open.within(false, scan.next_page()).await? {
-            for start in page.into_iter().map(|index| index * placement.object_size) {
-                let end = size.min(start.saturating_add(placement.object_size));
-                match ranges.last_mut() {
-                    Some(last) if last.end == start => last.end = end,
-                    _ => ranges.push(start..end),
-                }
-            }
+            add_object_ranges(&mut ranges, &page, placement.object_size, size);
         }
         Ok(ranges)
     }

@@ -154,6 +154,11 @@ impl File {
         self.flush_buffer().await?;
         self.read_ahead.clear();
         self.reading = None;
+        self.set_len_unbuffered(size).await
+    }
+
+    /// Sets the size of a file that is not read or written through the traits.
+    pub(crate) async fn set_len_unbuffered(&self, size: u64) -> Result<()> {
         self.change(AttributeChanges { size: Some(size), ..AttributeChanges::default() }).await
     }
 
@@ -274,6 +279,11 @@ impl File {
     pub(crate) fn cut_marks(&self) -> (u64, u32) {
         let (placement, _) = self.open.snapshot();
         (placement.inline_version, pando_proto::generation::count_of(placement.generation))
+    }
+
+    /// Returns the path that the caller has opened.
+    pub(crate) fn path(&self) -> &[u8] {
+        &self.open.path
     }
 
     /// Inode number.

@@ -9,6 +9,7 @@ mod objects;
 mod open;
 mod xattr;
 
+pub(crate) use compare::add_object_ranges;
 pub(crate) use data::OpenFile;
 pub(crate) use holes::ObjectScan;
 pub use io::File;

@@ -96,7 +96,14 @@ impl Client {
 
     /// Returns true if the directory was removed. Fails only with EBUSY, or without a cluster.
     async fn try_rmdir(&self, dir: &Checked) -> Result<bool> {
-        match self.rmdir(dir, false).await {
+        let mut outcome = self.rmdir(dir, false).await;
+        // Nobody has asked for the snapshots that `pando run` leaves, so they do not protect a directory.
+        if outcome.as_ref().is_err_and(|error| error.errno() == Errno::EBUSY)
+            && self.remove_snapshots_of_jobs(dir).await.unwrap_or(false)
+        {
+            outcome = self.rmdir(dir, false).await;
+        }
+        match outcome {
             Err(error) if error.errno() == Errno::EBUSY || error.is_retryable() => Err(error),
             outcome => Ok(outcome.is_ok()),
         }

@@ -8,8 +8,8 @@ use pando_proto::mds::put_file_request::Content;
 use pando_proto::mds::{Condition, Digest, PutFileRequest, RmdirRequest, UnlinkRequest, Xattr};
 use pando_proto::{Errno, Reason};
 
-use super::read_write::COPY_STEP_BYTES;
 use crate::client::call;
+use crate::copy::{Pieces, copy_file_data};
 use crate::path::Checked;
 use crate::replace::{Temporary, directory_of};
 use crate::{Client, File, Metadata, OpenOptions, Result, path};
@@ -18,10 +18,12 @@ use crate::{Client, File, Metadata, OpenOptions, Result, path};
 const UMASK: u32 = 0o022;
 const FILE_MODE: u32 = 0o666;
 const DIR_MODE: u32 = 0o777;
+/// The bytes of a large content that are written at a time.
+const WRITE_STEP_BYTES: usize = 16 << 20;
 /// So often a put follows a directory that moves to another subtree.
 const MAX_COPIES: usize = 4;
-/// The step of such a copy. It is small, because one split makes all running puts of a server copy at once.
-const FOLLOW_STEP_BYTES: usize = 512 << 10;
+/// The pieces of such a copy. They are small, because one split makes all running puts of a server copy at once.
+const FOLLOWING_PIECES: Pieces = Pieces { bytes: 512 << 10, parallel: 1 };
 
 /// The things that a put stores beside the content, and its condition.
 #[derive(Clone, Debug, Default)]
@@ -65,8 +67,8 @@ impl Client {
         }
         Box::pin(async {
             let file = self.begin_put(directory_of(path), contents.len() as u64).await?;
-            for start in (0..contents.len()).step_by(COPY_STEP_BYTES) {
-                let step = contents.slice(start..contents.len().min(start + COPY_STEP_BYTES));
+            for start in (0..contents.len()).step_by(WRITE_STEP_BYTES) {
+                let step = contents.slice(start..contents.len().min(start + WRITE_STEP_BYTES));
                 file.write_bytes_at(start as u64, step).await?;
             }
             self.finish_put(path, &file, options).await
@@ -98,7 +100,7 @@ impl Client {
                 break;
             }
             let copy = self.begin_put(directory_of(path), file.metadata().await?.len()).await?;
-            Box::pin(super::read_write::copy_bytes(file, &copy, FOLLOW_STEP_BYTES)).await?;
+            Box::pin(copy_file_data(file, &copy, FOLLOWING_PIECES)).await?;
             outcome = self.put_content(path, Content::Unnamed(copy.ino()), options).await;
         }
         outcome

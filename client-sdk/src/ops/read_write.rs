@@ -12,17 +12,16 @@ use pando_proto::mds::{ContentId, OpenFlag, Placement, ReadFileRequest, ReadFile
 use pando_proto::{Errno, Reason};
 
 use crate::client::{call, wrong_answer};
+use crate::copy::{Attributes, Pieces, copy_file_data};
 use crate::file::{FILE_MODE, FileObjects, OpenFile, OpenOptions, PlacementSource, check_placement, stale_generation};
 use crate::path::{self, Checked};
 use crate::session::CallResult;
-use crate::{Client, Error, File, Metadata, Result};
+use crate::{Client, Error, Metadata, Result};
 
 /// Largest number of attempts of a read, if the file is truncated or moved again and again.
 const MAX_ATTEMPTS: usize = 16;
 /// Bytes of a large file that are read at a time, with parallel requests.
 const READ_STEP_BYTES: u64 = 32 << 20;
-/// Bytes that a copy reads and writes at a time.
-pub(super) const COPY_STEP_BYTES: usize = 16 << 20;
 
 /// Some bytes of a file, and the attributes that it had at the read.
 #[derive(Clone, Debug)]
@@ -87,20 +86,6 @@ impl PlacementSource for FileAtPath<'_> {
             }
             check_placement(answer.placement)
         })
-    }
-}
-
-/// Copies the content of a file to an empty one, and returns its length.
-pub(super) async fn copy_bytes(source: &File, copy: &File, step_bytes: usize) -> Result<u64> {
-    let mut offset = 0;
-    loop {
-        let data = source.read_at(offset, step_bytes).await?;
-        if data.is_empty() {
-            return Ok(offset);
-        }
-        let length = data.len() as u64;
-        copy.write_bytes_at(offset, data).await?;
-        offset += length;
     }
 }
 
@@ -241,25 +226,29 @@ impl Client {
     }
 
     /// Copies the content and the permission bits of a file, and returns the number of bytes. If `to` exists, it is
-    /// overwritten. The data travel through this client.
+    /// overwritten. The data travel through this client, and holes stay holes. A copy with another owner or group than
+    /// its source gets no setuid or setgid bit. It gets no ACL, and its group no more than the ACL has allowed.
     ///
-    /// Errors: those of [`read`](Self::read) and [`write`](Self::write); EINVAL if both paths lead to the same file.
+    /// Errors: those of [`read`](Self::read) and [`write`](Self::write); EINVAL if both paths lead to the same file;
+    /// EAGAIN if the source is truncated meanwhile.
     pub async fn copy(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<u64> {
         let source = self.open(from).await?;
         let found = source.metadata().await?;
+        let original = Attributes::of(found.as_proto(), Vec::new());
         let mut options = OpenOptions::new();
-        options.write(true).create(true).mode(found.mode() & 0o777).size_hint(found.len());
+        options.write(true).create(true).mode(original.plain_mode(None, None)).size_hint(found.stored_len());
         let mut copy = options.open(self, to.as_ref()).await?;
         if copy.ino() == source.ino() {
             return Err(Error::with_message(Errno::EINVAL, "a file cannot be copied to itself")
                 .at(to.as_ref().as_os_str().as_bytes()));
         }
         // A truncate also purges objects up to the size that this open was granted, so a new file is left as it is.
-        if !copy.metadata().await?.is_empty() {
+        let before = copy.metadata().await?;
+        if !before.is_empty() {
             copy.set_len(0).await?;
         }
-        let length = copy_bytes(&source, &copy, COPY_STEP_BYTES).await?;
-        copy.set_permissions(found.mode()).await?;
+        let length = copy_file_data(&source, &copy, Pieces::default()).await?;
+        copy.set_permissions(original.plain_mode(Some(before.uid()), Some(before.gid()))).await?;
         source.close().await?;
         copy.close().await?;
         Ok(length)

@@ -74,6 +74,7 @@ impl Client {
     /// Errors: ENOENT; ENOTDIR, also for a symlink; EACCES; ENOTEMPTY if others create entries all the time. A part of
     /// the content is then removed. Nothing is removed if the path is the root (EBUSY), or ends in `.` (EINVAL) or `..`
     /// (ENOTEMPTY). No file is removed if a directory of the tree has a quota, a trash, snapshots or a right (EBUSY).
+    /// The unlocked snapshots `run-N` of jobs do not count, and are removed.
     pub async fn remove_dir_all(&self, path: impl AsRef<Path>) -> Result<()> {
         self.remove_dir_all_with(path, || {}).await
     }

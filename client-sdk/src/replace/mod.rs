@@ -9,8 +9,9 @@ use bytes::Bytes;
 use pando_proto::{Errno, Reason};
 
 pub(crate) use self::temporary::{Temporaries, Temporary};
+use crate::copy::{Attempt, Attributes};
 use crate::file::FILE_MODE;
-use crate::{Client, Error, File, Metadata, OpenOptions, Result, path};
+use crate::{AttributeChanges, Client, Error, File, Metadata, OpenOptions, Result, path};
 
 /// Largest number of symlinks in a row, as in the kernel.
 const MAX_LINKS: usize = 40;
@@ -87,7 +88,7 @@ impl ReplaceOptions {
 pub struct Replacement {
     file: File,
     /// The attributes of the earlier file.
-    before: Option<Metadata>,
+    before: Option<Attributes>,
     staged: StagedFile,
 }
 
@@ -152,7 +153,8 @@ impl Client {
         }
         let temporary = Temporary::beside(self, &target);
         let staged = StagedFile { temporary, target, creates_new: options.creates_new };
-        let mode = before.as_ref().map_or(options.mode, Metadata::mode);
+        let before = before.map(|found| Attributes { times: None, ..Attributes::of(found.as_proto(), Vec::new()) });
+        let mode = before.as_ref().map_or(options.mode, |before| before.plain_mode(None, None));
         let mut opening = OpenOptions::new();
         opening.write(true).create_new(true).mode(mode).size_hint(options.size_hint);
         match opening.open(self, staged.path()).await {
@@ -231,7 +233,7 @@ impl Replacement {
         let Self { mut file, before, staged } = self;
         let closing = async {
             if let Some(before) = before {
-                give_owner(&mut file, &before).await?;
+                take_attributes(&mut file, &before).await?;
             }
             file.close().await
         };
@@ -289,21 +291,22 @@ impl StagedFile {
 }
 
 /// Gives a new file the owner of the one that it replaces, if the user may.
-async fn give_owner(file: &mut File, before: &Metadata) -> Result<()> {
+/// Gives a file the owner and the mode of the one that it replaces, as far as the user may.
+async fn take_attributes(file: &mut File, before: &Attributes) -> Result<()> {
     let made = file.last_metadata()?;
-    if (made.uid(), made.gid()) == (before.uid(), before.gid()) {
+    let has_owner = (made.uid(), made.gid()) == (before.uid, before.gid);
+    if has_owner && before.plain_mode(None, None) == before.mode {
         return Ok(());
     }
+    // A later write would remove the setuid and setgid bits.
     file.sync_all().await?;
-    // A user who may write the file of another user may still not give files away. Its group then keeps the file.
-    let is_refused = |outcome: &Result<()>| outcome.as_ref().is_err_and(|error| error.errno() == Errno::EPERM);
-    let given = file.set_owner(Some(before.uid()), Some(before.gid())).await;
-    if is_refused(&given) {
-        let shared = file.set_owner(None, Some(before.gid())).await;
-        return if is_refused(&shared) { Ok(()) } else { shared };
+    for Attempt { uid, gid, mode, .. } in before.attempts() {
+        match file.set_attributes(AttributeChanges { uid, gid, mode, ..AttributeChanges::default() }).await {
+            Err(error) if error.errno() == Errno::EPERM && gid.is_some() => {}
+            outcome => return outcome.map(drop),
+        }
     }
-    // A change of the owner removes the setuid and setgid bits.
-    given.and(file.set_permissions(before.mode()).await)
+    Ok(())
 }
 
 pub(crate) fn directory_of(path: &Path) -> &Path {

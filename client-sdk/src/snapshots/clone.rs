@@ -12,7 +12,7 @@ use pando_rpc::ParallelWalk;
 
 use crate::client::call;
 use crate::path::{Checked, check};
-use crate::{Client, CloneLifetime, Dir, Error, FileKind, Metadata, ReadDirOptions, Result};
+use crate::{Client, CloneLifetime, Dir, DirEntry, Error, FileKind, Metadata, ReadDirOptions, Result};
 
 /// Directories that are finished at the same time, and files in each of them.
 const PARALLEL_DIRS: usize = 4;
@@ -56,6 +56,15 @@ struct Finished {
     shared: u64,
     /// The error for something that the user may not copy.
     refusal: Option<Error>,
+}
+
+/// Returns true if neither an inode nor anything below it shares a snapshot from the number `oldest` on.
+fn is_older(found: &Metadata, oldest: u32) -> bool {
+    match found.as_proto().origin_snapshot {
+        // A directory that has its own entries may have any origins below it.
+        0 if found.is_dir() => false,
+        origin => origin < oldest,
+    }
 }
 
 fn is_refusal(error: &Error) -> bool {
@@ -185,11 +194,21 @@ impl Client {
     ///
     /// Errors: as [`finish_clone`](Self::finish_clone).
     pub async fn finish_clone_and_count(&self, dir: impl AsRef<Path>, on_file: impl Fn() + Send + Sync) -> Result<u64> {
+        self.finish_generations(dir.as_ref(), 0, on_file).await
+    }
+
+    /// Copies what a tree shares with the snapshots from the number `oldest` on (R152). A directory with an earlier origin
+    /// has nothing of these below it.
+    pub(super) async fn finish_generations(&self, dir: &Path, oldest: u32, on_file: impl Fn() + Sync) -> Result<u64> {
         self.require(Feature::Snapshots)?;
         let top = self.open_dir(dir).await?;
-        let mut shared = u64::from(self.stat(top.checked(), false).await?.as_proto().is_shared);
+        let found = self.stat(top.checked(), false).await?;
+        if is_older(&found, oldest) {
+            return Ok(0);
+        }
+        let mut shared = u64::from(found.as_proto().is_shared);
         let mut refusal = None;
-        let mut walk = ParallelWalk::new(PARALLEL_DIRS, vec![top], |dir| self.finish_entries(dir, &on_file));
+        let mut walk = ParallelWalk::new(PARALLEL_DIRS, vec![top], |dir| self.finish_entries(dir, oldest, &on_file));
         while let Some(finished) = walk.next().await {
             let finished = finished?;
             walk.add(finished.subdirs);
@@ -200,7 +219,7 @@ impl Client {
     }
 
     /// Copies the shared files of one directory.
-    async fn finish_entries(&self, dir: Dir, on_file: &(impl Fn() + Sync)) -> Result<Finished> {
+    async fn finish_entries(&self, dir: Dir, oldest: u32, on_file: &(impl Fn() + Sync)) -> Result<Finished> {
         let dir = &dir;
         let mut finished = Finished::default();
         let listing = match dir.read_dir_with(ReadDirOptions { metadata: true, ..Default::default() }).await {
@@ -212,6 +231,8 @@ impl Client {
             Err(error) if is_refusal(&error) => finished.refusal = Some(error),
             outcome => outcome?,
         }
+        let is_wanted = |entry: &DirEntry| entry.metadata().is_none_or(|found| !is_older(found, oldest));
+        let listing = listing.filter(|entry| std::future::ready(entry.as_ref().map_or(true, is_wanted)));
         let finishing = listing.map(|entry| async move {
             let entry = entry?;
             if entry.kind() == FileKind::File {

@@ -12,8 +12,12 @@ use crate::path::{Checked, check};
 use crate::{Client, Result};
 
 /// The pause between two questions for an index. It grows with the time that has passed.
-const MIN_PAUSE: Duration = Duration::from_millis(10);
+pub(super) const MIN_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+pub(super) fn next_pause(pause: Duration) -> Duration {
+    MAX_PAUSE.min(pause + pause / 8)
+}
 
 impl Client {
     /// Waits until a snapshot has its index. Clones of the snapshot then store only what is changed in them.
@@ -28,7 +32,7 @@ impl Client {
         let mut pause = MIN_PAUSE;
         while !self.request_index(&dir, name).await? {
             tokio::time::sleep(pause).await;
-            pause = MAX_PAUSE.min(pause + pause / 8);
+            pause = next_pause(pause);
         }
         Ok(())
     }

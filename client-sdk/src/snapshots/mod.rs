@@ -17,10 +17,12 @@ mod by_number;
 mod clone;
 mod clone_list;
 mod diff;
+mod harm;
 mod index;
 mod locks;
 mod path;
 mod replace;
+mod summary;
 mod versions;
 
 use std::ffi::OsString;
@@ -32,13 +34,14 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_cluster_map::Feature;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::{self, ChangeSnapshotRequest, CreateSnapshot, ListSnapshotsRequest};
-use pando_proto::snapshots::{DIRECTORY, name_of};
+use pando_proto::snapshots::{DIRECTORY, JOB_PREFIX, name_of};
 use pando_proto::{Errno, SubtreeId};
 
 pub use self::clone::CloneOptions;
 pub use self::clone_list::{CloneEnd, CloneInfo, CloneLifetime};
 pub use self::diff::{Difference, DifferenceKind};
 pub use self::path::SnapshotPath;
+pub use self::replace::Promoted;
 pub use self::versions::{SnapshotVersion, SnapshotVersions};
 use crate::client::call;
 use crate::path::{Base, Checked, check};
@@ -73,8 +76,18 @@ pub struct Snapshot {
 impl Snapshot {
     /// Returns the path that leads to this snapshot of `dir`, and never to a later one of the same name.
     pub fn path_in(&self, dir: impl AsRef<Path>) -> PathBuf {
-        dir.as_ref().join(DIRECTORY).join(name_of(self.number))
+        path_of_snapshot(dir.as_ref(), self.number)
     }
+
+    /// Returns true for a snapshot `run-N` that jobs share, unless it is locked. A user's snapshot of such a name has no
+    /// time at which it expires.
+    pub(crate) fn is_only_for_jobs(&self) -> bool {
+        self.name.starts_with(JOB_PREFIX) && self.expires.is_some() && !self.is_temporary && !self.is_locked
+    }
+}
+
+fn path_of_snapshot(dir: &Path, number: u32) -> PathBuf {
+    dir.join(DIRECTORY).join(name_of(number))
 }
 
 impl From<mds::SnapshotInfo> for Snapshot {
@@ -176,6 +189,22 @@ impl Client {
         self.require(Feature::Workspaces).map_err(|error| error.at(dir.original()))?;
         let found = self.change_snapshot(&dir, Change::Present(mds::PresentSnapshot {})).await?;
         found.map(Snapshot::from).ok_or_else(|| Error::protocol("no snapshot"))
+    }
+
+    /// Removes the snapshots that jobs share, if a directory has no others and no schedule. Returns true if it had any.
+    pub(crate) async fn remove_snapshots_of_jobs(&self, dir: &Checked) -> Result<bool> {
+        let SnapshotList { snapshots, schedule, .. } = self.snapshots_at(dir, PathBuf::new()).await?;
+        if snapshots.is_empty() || schedule.is_some() || !snapshots.iter().all(Snapshot::is_only_for_jobs) {
+            return Ok(false);
+        }
+        for snapshot in snapshots {
+            match self.change_snapshot(dir, Change::Remove(name_of(snapshot.number))).await {
+                // The snapshot has expired meanwhile.
+                Err(error) if error.errno() == Errno::ESTALE && !self.is_ended() => {}
+                outcome => drop(outcome?),
+            }
+        }
+        Ok(true)
     }
 
     async fn take_snapshot(&self, dir: &Checked, create: CreateSnapshot) -> Result<Snapshot> {

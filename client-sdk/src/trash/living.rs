@@ -3,11 +3,11 @@
 use std::os::unix::ffi::OsStrExt as _;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_proto::Errno;
 use pando_proto::mds::{self, Attr, FileKind, Xattr};
 
 use super::place::{Entry, Place};
+use crate::copy::{Pieces, copy_file_data};
 use crate::file::OpenFile;
 use crate::path::{Base, Checked};
 use crate::{Error, File, OpenOptions, Result};
@@ -16,9 +16,6 @@ use crate::{Error, File, OpenOptions, Result};
 const READ: u32 = 4;
 /// A file up to this size is read at once.
 const MAX_BODY_BYTES: u64 = 64 << 10;
-/// The bytes of one read of a larger file, and the reads that run at the same time.
-const PIECE_BYTES: u64 = 4 << 20;
-const PARALLEL_PIECES: usize = 4;
 
 /// The living inode of an entry.
 pub(super) struct LivingInode<'a> {
@@ -75,29 +72,18 @@ impl<'a> LivingInode<'a> {
         reading.await.map_err(|error| self.explain(error))
     }
 
-    /// Copies the data below `size`, so that holes stay holes. Fails after a truncation, whose end would look like a hole.
+    /// Copies the data of a file that had this size at the last look.
     pub async fn copy_to(&self, copy: &File, size: u64) -> Result<()> {
         let source = self.open().await.map_err(|error| self.explain(error))?;
-        let before = source.cut_marks();
-        let was_shorter = source.last_metadata()?.len() < size;
-        let mut offset = 0;
-        while offset < size {
-            let start = match source.seek_data(offset).await {
-                Err(error) if error.errno() == Errno::ENXIO => break,
-                start => start?,
-            };
-            offset = source.seek_hole(start).await?.min(size);
-            let end = offset;
-            let starts = stream::iter((start..end).step_by(PIECE_BYTES as usize));
-            let pieces = starts.map(|at| copy_piece(&source, copy, at, PIECE_BYTES.min(end - at)));
-            pieces.buffer_unordered(PARALLEL_PIECES).try_collect::<()>().await?;
+        match copy_file_data(&source, copy, Pieces::default()).await {
+            Ok(copied) if copied >= size => source.close().await,
+            Err(error) if error.errno() != Errno::EAGAIN => Err(error),
+            _ => {
+                let text = "was truncated during the restore: repeat the restore with `--merge`";
+                let path = self.place.path_of(&self.entry.key.name);
+                Err(Error::with_message(Errno::EAGAIN, text).at(path.as_os_str().as_bytes()))
+            }
         }
-        if source.metadata().await?.len() < size || was_shorter || source.cut_marks() != before {
-            let text = "was truncated during the restore: repeat the restore with `--merge`";
-            let path = self.place.path_of(&self.entry.key.name);
-            return Err(Error::with_message(Errno::EAGAIN, text).at(path.as_os_str().as_bytes()));
-        }
-        source.close().await
     }
 
     async fn open(&self) -> Result<File> {
@@ -113,8 +99,4 @@ impl<'a> LivingInode<'a> {
         let text = "has lost its last name during the restore: repeat the restore with `--merge`";
         Error::with_message(Errno::ENOENT, text).at(self.place.path_of(&self.entry.key.name).as_os_str().as_bytes())
     }
-}
-
-async fn copy_piece(source: &File, copy: &File, offset: u64, length: u64) -> Result<()> {
-    copy.write_bytes_at(offset, source.read_at(offset, length as usize).await?).await
 }

@@ -40,6 +40,7 @@ pub(super) async fn find_earlier(
         return Ok(Vec::new());
     }
     let mut places = Vec::new();
+    let mut known = BTreeMap::new();
     let is_top = |entry: &Entry| top.below.last().is_some_and(|own| own.key == entry.key);
     for (place, entry) in removals.iter().rev().filter(|(_, entry)| entry.is_dir() && !is_top(entry)) {
         let itself = |reason| PlannedEntry::of(top.path.clone(), entry, reason);
@@ -47,7 +48,7 @@ pub(super) async fn find_earlier(
             itself(RestoreChoice::Older)
         } else if entry.is_forbidden {
             itself(RestoreChoice::Forbidden)
-        } else if let Some(parent) = find_private_parent(place, top, options).await? {
+        } else if let Some(parent) = find_private_parent(place, top, options, &mut known).await? {
             parent
         } else if entry.is_prefix() || deletion.includes(entry) {
             places.push(place.enter(entry));
@@ -65,15 +66,26 @@ pub(super) async fn find_earlier(
 
 /// Returns a removed directory at or above `place` that keeps out more users than the directory in its place will.
 ///
-/// The restore does not bring that directory back, so it would protect nothing.
-async fn find_private_parent(place: &Place, top: &Place, options: &RestoreOptions) -> Result<Option<PlannedEntry>> {
+/// The restore does not bring that directory back, so it would protect nothing. `known` has the results of
+/// [`has_private_successor`] by inode.
+async fn find_private_parent(
+    place: &Place,
+    top: &Place,
+    options: &RestoreOptions,
+    known: &mut BTreeMap<u64, bool>,
+) -> Result<Option<PlannedEntry>> {
     for parent in successors(Some(place.clone()), Place::leave) {
         let Some(removal) = parent.below.last() else { break };
         if !is_private(&removal.attr) || top.below.iter().any(|own| own.key == removal.key) {
             continue;
         }
         // A copy in another place gets none of the parents.
-        if options.to.is_some() || !has_private_successor(&parent, top).await? {
+        let is_protected = match known.get(&removal.key.ino) {
+            Some(is_protected) => *is_protected,
+            None => options.to.is_none() && has_private_successor(&parent, top).await?,
+        };
+        known.insert(removal.key.ino, is_protected);
+        if !is_protected {
             return Ok(Some(PlannedEntry::of(parent.path.clone(), removal, RestoreChoice::Separate)));
         }
     }

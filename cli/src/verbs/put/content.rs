@@ -2,17 +2,18 @@
 
 use std::fs::File;
 use std::io::Read as _;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::TryStreamExt as _;
+use pando_client::copy::{DataSource, copy_data};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::failure::Failure;
 use crate::sparse;
-use crate::tree_copy::{CHUNK_BYTES, MAX_PARALLEL_CHUNKS};
+use crate::tree_copy::CHUNKS;
 
 /// Bytes of a pipe that are read at a time.
 const PIPE_READ_BYTES: usize = 1 << 20;
@@ -46,39 +47,34 @@ impl LocalFile {
     pub fn has_holes(&self) -> Result<bool, Failure> {
         sparse::has_holes(&self.file, self.size).map_err(|error| self.failure(&error))
     }
+}
 
-    /// The chunks that contain data. The holes between them are left out.
-    fn chunks(&self) -> impl Iterator<Item = Result<(u64, u64), Failure>> {
-        let (mut data, mut offset) = (0..0, 0);
-        std::iter::from_fn(move || {
-            if data.start >= data.end {
-                data = match sparse::next_data(&self.file, offset).transpose()? {
-                    Ok(next) => next.start..next.end.min(self.size),
-                    Err(error) => return Some(Err(self.failure(&error))),
-                };
-            }
-            if data.start >= data.end {
-                return None;
-            }
-            // Chunks end at multiples of their size, as objects do.
-            let end = data.end.min((data.start / CHUNK_BYTES + 1) * CHUNK_BYTES);
-            let chunk = (data.start, end - data.start);
-            (data.start, offset) = (end, end);
-            Some(Ok(chunk))
-        })
+impl DataSource<Failure> for LocalFile {
+    fn size(&self) -> u64 {
+        self.size
     }
 
-    /// Writes the file's data to a new file in the cluster, several chunks at a time.
-    async fn copy_chunks(&self, to: &pando_client::File) -> Result<(), Failure> {
-        let copy = |(offset, length)| async move {
-            let data = self.read(offset, length).await?;
-            Ok(to.write_bytes_at(offset, data).await?)
-        };
-        futures_util::stream::iter(self.chunks())
-            .map_ok(copy)
-            .try_buffer_unordered(MAX_PARALLEL_CHUNKS)
-            .try_collect()
-            .await
+    async fn data_ranges(&self) -> Result<Vec<Range<u64>>, Failure> {
+        let mut ranges = Vec::new();
+        let mut offset = 0;
+        while offset < self.size
+            && let Some(data) = sparse::next_data(&self.file, offset).map_err(|error| self.failure(&error))?
+        {
+            offset = data.end;
+            ranges.push(data.start.min(self.size)..data.end.min(self.size));
+        }
+        Ok(ranges)
+    }
+
+    async fn read(&self, range: Range<u64>) -> Result<Bytes, Failure> {
+        LocalFile::read(self, range.start, range.end - range.start).await
+    }
+
+    async fn check_whole(&self, was_short: bool) -> Result<(), Failure> {
+        if was_short || self.file.metadata().map_err(|error| self.failure(&error))?.len() < self.size {
+            return Err(self.failure(&std::io::Error::other("was truncated during the copy: copy it again")));
+        }
+        Ok(())
     }
 }
 
@@ -120,13 +116,7 @@ impl Content {
     pub async fn write_to(self, to: &mut pando_client::File) -> Result<(), Failure> {
         match self {
             Self::Whole(data) => to.write_all(&data).await.map_err(cluster_error),
-            Self::Chunks(file) => {
-                if file.has_holes()? {
-                    // A hole at the end belongs to the file too.
-                    to.set_len(file.size).await?;
-                }
-                file.copy_chunks(to).await
-            }
+            Self::Chunks(file) => copy_data(&file, to, CHUNKS).await,
             Self::Pipe(source) => copy_pipe(source, to).await,
         }
     }

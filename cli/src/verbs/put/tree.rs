@@ -57,7 +57,7 @@ impl TreeCopy for Put {
         let size = match parent.dir.kind(&name).map_err(local)? {
             FileType::Symlink => {
                 let attributes = if self.preserve {
-                    self.attributes(&parent.dir.link_metadata(&name).map_err(local)?).map_err(local)?
+                    self.attributes(&parent.dir.link_metadata(&name).map_err(local)?)
                 } else {
                     None
                 };

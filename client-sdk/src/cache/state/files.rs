@@ -18,8 +18,9 @@ use crate::cache::types::{ContentVersion, Coverage, Need};
 use crate::cache::walks::VISIT_TIME;
 use crate::{Error, Result};
 
-/// Largest number of different files that are open. Each may need two handles, and a rank allows 65,536.
-const MAX_OPEN_INODES: usize = 30_000;
+/// Largest number of different files that are open or mapped. Distributions set `vm.max_map_count` to this value at most.
+/// Each file may need two handles, which a rank allows.
+const MAX_OPEN_INODES: usize = 1 << 20;
 
 /// A file that is open through the cache.
 #[derive(Default)]

@@ -1,0 +1,163 @@
+//! The attributes that a copy gets. This file decides, and makes no call.
+//!
+//! The privileges of a file are those of its owner and its group, and so are its permissions. A copy that has another owner
+//! or group must not pass them on.
+
+use pando_proto::acl::{self, Acl, Tag};
+use pando_proto::mds::{Attr, FileKind, Xattr};
+
+const SETUID_BIT: u32 = 0o4000;
+const SETGID_BIT: u32 = 0o2000;
+const GROUP_BITS: u32 = 0o070;
+const SYMLINK_MODE: u32 = 0o777;
+/// The file capabilities. A change of the owner removes this attribute.
+pub(super) const CAPABILITY_XATTR: &[u8] = b"security.capability";
+
+/// The attributes of an original.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Attributes {
+    /// The kind.
+    pub kind: FileKind,
+    /// The permission bits for a copy without the ACL: they allow nobody more than the ACL does (R101).
+    pub mode: u32,
+    /// The owner.
+    pub uid: u32,
+    /// The group.
+    pub gid: u32,
+    /// The times of access and of modification in nanoseconds, if the copy gets them.
+    pub times: Option<[i64; 2]>,
+    /// The extended attributes that the copy gets, with the ACLs.
+    pub xattrs: Vec<Xattr>,
+}
+
+/// One way to give a copy its attributes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attempt {
+    /// The owner to set.
+    pub uid: Option<u32>,
+    /// The group to set.
+    pub gid: Option<u32>,
+    /// The mode to set afterwards. A symlink needs none.
+    pub mode: Option<u32>,
+    /// The extended attributes, in the order in which they are set.
+    pub xattrs: Vec<Xattr>,
+}
+
+pub(super) fn is_acl(xattr: &Xattr) -> bool {
+    acl::XATTRS.contains(&&xattr.name[..])
+}
+
+impl Attributes {
+    /// Takes the attributes of an inode in the cluster.
+    pub fn of(attr: &Attr, xattrs: Vec<Xattr>) -> Self {
+        let Attr { mode, uid, gid, atime, mtime, .. } = *attr;
+        Self { kind: attr.kind(), mode, uid, gid, times: Some([atime, mtime]), xattrs }
+    }
+
+    /// Takes an ACL of an original whose mode is from stat(2), and so has the mask in the place of the group.
+    pub fn add_acl(&mut self, name: &'static [u8], value: bytes::Bytes) {
+        if name == acl::ACCESS_XATTR {
+            self.mode = acl::narrowed_mode(self.mode, &value);
+        }
+        self.xattrs.push(Xattr { name: name.into(), value });
+    }
+
+    /// Returns true if the original has an ACL or a default ACL.
+    pub fn has_acls(&self) -> bool {
+        self.xattrs.iter().any(is_acl)
+    }
+
+    /// Returns the attributes for a copy that can have no ACLs.
+    #[must_use]
+    pub fn without_acls(&self) -> Self {
+        Self { xattrs: self.xattrs.iter().filter(|xattr| !is_acl(xattr)).cloned().collect(), ..self.clone() }
+    }
+
+    /// Returns the mode for a copy that keeps its own owner and group, as far as these are known.
+    pub fn plain_mode(&self, uid: Option<u32>, gid: Option<u32>) -> u32 {
+        let mut mode = self.mode;
+        // On a directory, the setgid bit only passes the group on to new entries.
+        if self.kind != FileKind::Directory {
+            if uid != Some(self.uid) {
+                mode &= !(SETUID_BIT | SETGID_BIT);
+            }
+            if gid != Some(self.gid) {
+                mode &= !SETGID_BIT;
+            }
+        }
+        mode
+    }
+
+    /// Returns the ways to give a copy these attributes, the best one first. The next one is for a user who may not set the
+    /// owner or the group of the last.
+    pub fn attempts(&self) -> [Attempt; 3] {
+        let mut xattrs = self.xattrs.clone();
+        // An ACL may take the permission to set other attributes away.
+        xattrs.sort_by_key(|xattr| (xattr.name == CAPABILITY_XATTR, is_acl(xattr)));
+        let has_mode = self.kind != FileKind::Symlink || self.mode != SYMLINK_MODE;
+        let exact = Attempt { uid: Some(self.uid), gid: Some(self.gid), mode: has_mode.then_some(self.mode), xattrs };
+
+        let mut with_group =
+            Attempt { uid: None, mode: has_mode.then(|| self.plain_mode(None, None)), ..exact.clone() };
+        with_group.xattrs.retain(|xattr| xattr.name != CAPABILITY_XATTR);
+
+        // The new group gets no more than all other users.
+        let narrow = |mode: u32| mode & !SETGID_BIT & (!GROUP_BITS | mode << 3);
+        let mut with_neither = Attempt { gid: None, mode: with_group.mode.map(narrow), ..with_group.clone() };
+        for xattr in with_neither.xattrs.iter_mut().filter(|xattr| xattr.name == acl::ACCESS_XATTR) {
+            xattr.value = with_narrowed_group(&xattr.value).encode();
+        }
+        [exact, with_group, with_neither]
+    }
+}
+
+/// Returns an ACL whose owning group has only permissions that all other users have too.
+fn with_narrowed_group(value: &[u8]) -> Acl {
+    let of_others = acl::entries(value).find(|entry| entry.tag == Tag::Other).map_or(0, |entry| entry.permissions);
+    let narrow = |entry: acl::Entry| match entry.tag {
+        Tag::OwningGroup => acl::Entry { permissions: entry.permissions & of_others, ..entry },
+        _ => entry,
+    };
+    Acl(acl::entries(value).map(narrow).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn original(kind: FileKind, mode: u32) -> Attributes {
+        Attributes { kind, mode, uid: 7, gid: 8, ..Attributes::default() }
+    }
+
+    #[test]
+    fn r155_a_plain_copy_keeps_a_privilege_only_with_its_owner() {
+        let program = original(FileKind::File, 0o6750);
+        let owners = [(Some(7), Some(8)), (Some(7), Some(0)), (Some(7), None), (Some(0), Some(8)), (None, None)];
+        assert_eq!(owners.map(|(uid, gid)| program.plain_mode(uid, gid)), [0o6750, 0o4750, 0o4750, 0o750, 0o750]);
+        assert_eq!(original(FileKind::Directory, 0o3770).plain_mode(None, None), 0o3770);
+    }
+
+    #[test]
+    fn r155_each_attempt_grants_only_what_its_owner_and_group_had() {
+        let modes = |kind, mode| original(kind, mode).attempts().map(|attempt| attempt.mode);
+        assert_eq!(modes(FileKind::File, 0o6774), [0o6774, 0o774, 0o744].map(Some));
+        assert_eq!(modes(FileKind::Directory, 0o3770), [0o3770, 0o3770, 0o1700].map(Some));
+        assert_eq!(modes(FileKind::Symlink, 0o777), [None; 3]);
+    }
+
+    #[test]
+    fn r155_capabilities_need_the_owner_and_an_acl_follows_the_group() {
+        let acl_with = |of_group| {
+            let entries = [(Tag::Owner, 6), (Tag::OwningGroup, of_group), (Tag::Mask, 6), (Tag::Other, 0)];
+            Acl(entries.map(|(tag, permissions)| acl::Entry { tag, permissions, id: u32::MAX }).into()).encode()
+        };
+        let xattr = |name: &'static [u8], value| Xattr { name: name.into(), value };
+        let capability = xattr(CAPABILITY_XATTR, "value".into());
+        let mut file = Attributes { xattrs: vec![capability.clone()], ..original(FileKind::File, 0o660) };
+        file.add_acl(acl::ACCESS_XATTR, acl_with(4));
+        assert_eq!(file.without_acls().mode, 0o640);
+        let [as_before, narrowed] = [4, 0].map(|of_group| xattr(acl::ACCESS_XATTR, acl_with(of_group)));
+        let expected = [vec![as_before.clone(), capability], vec![as_before], vec![narrowed]];
+        assert_eq!(file.attempts().map(|attempt| attempt.xattrs), expected);
+    }
+}

@@ -1,0 +1,12 @@
+//! The one way to copy a file: its data with their holes, and its attributes (R155).
+//!
+//! The commands, `pandofs`, restores and mirrors all use this module. They differ only in where they read and write. The
+//! module is internal to Pando, and may change in any release.
+
+mod attributes;
+mod data;
+mod target;
+
+pub use self::attributes::{Attempt, Attributes};
+pub use self::data::{DataSink, DataSource, FileData, Pieces, copy_data, copy_file_data, without_zeros};
+pub use self::target::{Present, Target};

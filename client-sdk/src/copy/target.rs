@@ -1,0 +1,140 @@
+//! The requests that give a copy in the cluster its attributes.
+
+use std::path::Path;
+
+use pando_proto::mds::{SetAttrRequest, Xattr};
+use pando_proto::{Errno, acl};
+
+use super::attributes::{Attempt, Attributes, CAPABILITY_XATTR, is_acl};
+use crate::client::call;
+use crate::path::{Checked, check};
+use crate::{Client, Dir, Metadata, Result, XattrMode};
+
+/// The state of an earlier copy that gets new attributes.
+#[derive(Clone, Copy, Debug)]
+pub struct Present<'a> {
+    /// Its extended attributes.
+    pub xattrs: &'a [Xattr],
+    /// Its owner, group, mode and ACL are the wanted ones.
+    pub has_permissions: bool,
+}
+
+/// A copy in the cluster.
+#[derive(Debug)]
+pub struct Target<'a> {
+    client: &'a Client,
+    path: Checked,
+    /// The copy is what a symlink at the path leads to.
+    follow: bool,
+}
+
+impl<'a> Target<'a> {
+    pub(crate) fn new(client: &'a Client, path: &Checked) -> Self {
+        Self { client, path: path.clone(), follow: false }
+    }
+
+    /// Takes the inode at a place.
+    pub fn of(place: &'a Dir) -> Self {
+        Self::new(place.client(), place.checked())
+    }
+
+    /// Takes the inode at a path.
+    ///
+    /// Errors: the path is invalid.
+    pub fn at(client: &'a Client, path: &Path, follow: bool) -> Result<Self> {
+        Ok(Self { client, path: check(path)?, follow })
+    }
+
+    /// Removes the ACLs that a new inode has inherited from its directory.
+    ///
+    /// Errors: those of the requests.
+    pub async fn remove_acls(&self) -> Result<()> {
+        for name in acl::XATTRS {
+            self.client.remove_xattr_at(&self.path, self.follow, name).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives a new copy as many of the attributes as the user may set. Returns true if it has the owner of the original.
+    ///
+    /// Errors: those of the requests.
+    pub async fn set_allowed(&self, wanted: &Attributes) -> Result<bool> {
+        let wanted = if self.client.map().allows_acls() { wanted.clone() } else { wanted.without_acls() };
+        // These need the permission to write, which the copy may lose with its mode.
+        let is_early = |xattr: &&Xattr| !is_acl(xattr) && xattr.name != CAPABILITY_XATTR;
+        for xattr in wanted.xattrs.iter().filter(is_early) {
+            self.set_xattr_if_allowed(xattr).await?;
+        }
+        let [exact, with_group, with_neither] = wanted.attempts();
+        let mut done = None;
+        for attempt in [exact, with_group] {
+            match self.set_inode(&attempt, &wanted).await {
+                Err(error) if error.errno() == Errno::EPERM => {}
+                copy => {
+                    done = Some((attempt, copy?));
+                    break;
+                }
+            }
+        }
+        let (attempt, copy) = match done {
+            Some(done) => done,
+            None => {
+                let copy = self.set_inode(&with_neither, &wanted).await?;
+                (with_neither, copy)
+            }
+        };
+        if copy.has_acl() {
+            self.remove_acls().await?;
+        }
+        for xattr in attempt.xattrs.iter().filter(|xattr| !is_early(xattr)) {
+            self.set_xattr_if_allowed(xattr).await?;
+        }
+        Ok(attempt.uid.is_some())
+    }
+
+    /// Gives a copy all attributes, as far as they differ from the present ones. A new copy has none.
+    ///
+    /// Errors: those of the requests, also for what the user may not set.
+    pub async fn set_exactly(&self, wanted: &Attributes, present: Option<Present<'_>>) -> Result<()> {
+        let old = present.map_or(&[][..], |present| present.xattrs);
+        let sets_permissions = present.is_none_or(|present| !present.has_permissions);
+        let [exact, ..] = wanted.attempts();
+
+        // 1. The mode allows nobody more than the ACL that follows.
+        let only_times = Attempt { uid: None, gid: None, mode: None, xattrs: Vec::new() };
+        let copy = self.set_inode(if sets_permissions { &exact } else { &only_times }, wanted).await?;
+
+        // 2. The old values go first, because all values of an inode share a limit.
+        let is_removed = |xattr: &Xattr| sets_permissions && xattr.name == CAPABILITY_XATTR && !copy.is_dir();
+        for xattr in old.iter().filter(|xattr| !exact.xattrs.contains(xattr) && !is_removed(xattr)) {
+            self.client.remove_xattr_at(&self.path, self.follow, &xattr.name).await?;
+        }
+        let is_altered = |xattr: &Xattr| is_removed(xattr) || sets_permissions && xattr.name == acl::ACCESS_XATTR;
+        for xattr in exact.xattrs.iter().filter(|xattr| !old.contains(xattr) || is_altered(xattr)) {
+            self.set_xattr(xattr).await?;
+        }
+        Ok(())
+    }
+
+    async fn set_inode(&self, attempt: &Attempt, wanted: &Attributes) -> Result<Metadata> {
+        let Attempt { uid, gid, mode, .. } = *attempt;
+        let [atime, mtime] = wanted.times.map_or([None; 2], |times| times.map(Some));
+        let caller = self.client.caller();
+        let target = Some(self.path.target());
+        let changes = SetAttrRequest { uid, gid, mode, atime, mtime, ..SetAttrRequest::default() };
+        let request = SetAttrRequest { caller, target, follow: self.follow, ..changes };
+        Metadata::from_proto(call!(self.client, &self.path, SetAttr, request)?.attr)
+    }
+
+    async fn set_xattr(&self, xattr: &Xattr) -> Result<()> {
+        self.client.set_xattr_at(&self.path, self.follow, &xattr.name, &xattr.value, XattrMode::Set).await
+    }
+
+    /// Only root may set the attributes in `security.` and `trusted.`.
+    async fn set_xattr_if_allowed(&self, xattr: &Xattr) -> Result<()> {
+        match self.set_xattr(xattr).await {
+            Err(error) if error.errno() == Errno::EPERM => Ok(()),
+            outcome => outcome,
+        }
+    }
+}
