@@ -39,6 +39,9 @@ use session::Session;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    if let Some(code) = pando_fuse::serve_as_helper() {
+        return code;
+    }
     let line = Args::command().get_matches_from(args::with_long_flags(std::env::args_os()));
     let args = Args::from_arg_matches(&line).unwrap_or_else(|error| error.exit());
     let verbose = args.verbose;
@@ -54,6 +57,9 @@ fn main() -> ExitCode {
             DaemonCommand::Osd(flags) => pando_osd::program::run(*flags),
             DaemonCommand::Mds(flags) => pando_mds::program::run(*flags),
         };
+    }
+    if matches!(command, Command::Mount(_)) {
+        verbs::mount::outlive_file_size_limit();
     }
     log_to_stderr(&command, verbose);
     if args.json {

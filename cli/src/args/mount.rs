@@ -57,7 +57,7 @@ pub struct UpdateMountArgs {
     /// The new program [default: this one].
     #[arg(long, value_name = "FILE")]
     pub program: Option<PathBuf>,
-    /// After a crash that has lost changes, let the programs from before it write again.
+    /// After a crash that has lost changes, accept the files as they are, and let all programs write again.
     #[arg(long)]
     pub accept_loss: bool,
 }
@@ -130,6 +130,12 @@ pub(super) fn parse_cache_bytes(text: &str) -> Result<u64, String> {
 
 /// Returns an absolute path, because a mount leaves its working directory.
 fn parse_cache_dir(text: &str) -> Result<PathBuf, String> {
+    // No shell has removed the quotes of a value in /etc/fstab or in a unit.
+    let unquoted = |quote: char| text.strip_prefix(quote)?.strip_suffix(quote);
+    let text = unquoted('"').or(unquoted('\'')).unwrap_or(text);
+    if text.starts_with(['"', '\'']) {
+        return Err("the quote has no end, and a path cannot have a comma: leave both out".to_owned());
+    }
     std::path::absolute(path::expand_home(text.as_ref())?).map_err(|_| "give a path, like /var/cache/pando".to_owned())
 }
 

@@ -221,3 +221,9 @@ fn start_in_background(args: &MountArgs) -> Result<(), Failure> {
     pando_rpc::complain!("{}", text.trim_end());
     Err(Failure::Printed(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
 }
+
+/// Makes a write beyond `ulimit -f` fail with an error instead of a signal, so that a long log does not end a mount. Later
+/// threads and child processes inherit that.
+pub fn outlive_file_size_limit() {
+    let _ = nix::sys::signal::SigSet::from(nix::sys::signal::Signal::SIGXFSZ).thread_block();
+}

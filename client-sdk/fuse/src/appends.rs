@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use rustix::fs::OFlags;
 
 use crate::Result;
-use crate::call::{Call, outlast_program, stat_process};
+use crate::call::{Call, outlast_program};
 use crate::convert::errno;
 use crate::files::MountedFile;
 use crate::write_call::{SystemCall, WriteCall};
@@ -275,6 +275,6 @@ impl Call {
         let call = if self.mount.processes.shows(self.pid) { SystemCall::of(self.pid).await } else { None };
         let Some(path) = call.and_then(|call| call.open_file()) else { return };
         self.mount.kernel.invalidate_attributes(self.ino);
-        stat_process::size_of(path, None, STAT_TIMEOUT).await;
+        self.size_by_helper(path, rustix::fs::AtFlags::empty(), STAT_TIMEOUT).await;
     }
 }

@@ -23,6 +23,9 @@ impl Call {
     pub fn attributes(&self, cache: &Cache, found: &Covered<Metadata>) -> (FileAttr, Duration) {
         let (mount, ino) = (&self.mount, found.value.ino());
         let attributes = convert::attributes(mount.kernel.to_kernel(ino), &found.value, mount);
+        if let Some(numbers) = &mount.inherited_numbers {
+            numbers.add(ino, found.value.as_proto().inherited_ino);
+        }
         if !found.value.is_file() {
             mount.last_attributes.put(attributes, &mount.notes);
         }
@@ -110,6 +113,9 @@ impl Call {
             outcome = Box::pin(attempt(Rights::All)).await;
         }
         let found = outcome?;
+        if changes.size == Some(0) {
+            self.mount.end_damage(self.ino);
+        }
         let answer = self.attributes(&cache, &found);
         // During a truncation the kernel writes no pages, so their removal would wait for ever. It removes them itself.
         if changes.size.is_none() && found.value.is_file() {

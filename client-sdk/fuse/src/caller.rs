@@ -1,7 +1,9 @@
 //! Process that makes a request, as `/proc` describes it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use nix::unistd::{Pid, getsid};
 use rustix::thread::CapabilitySet;
 use tokio::sync::watch;
 
@@ -103,6 +105,19 @@ impl Processes {
         let stat = self.read(process, "stat")?;
         let ticks: u64 = stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(START_FIELD)?.parse().ok()?;
         Some(Duration::from_millis(ticks * TICK_MILLIS))
+    }
+
+    /// Returns the session of a thread, unless the thread has ended.
+    pub fn session_of(&self, pid: u32) -> Option<u32> {
+        let session = getsid(Some(Pid::from_raw(pid.cast_signed()))).ok()?;
+        Some(session.as_raw().cast_unsigned())
+    }
+
+    /// Returns the sessions of all processes.
+    pub fn sessions(&self) -> BTreeSet<u32> {
+        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        pids.filter(|pid| self.shows(*pid)).filter_map(|pid| self.session_of(pid)).collect()
     }
 
     /// Returns true if a signal waits for a thread.

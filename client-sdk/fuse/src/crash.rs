@@ -1,6 +1,10 @@
 //! The calls that fail because an earlier process of the mount has died (R141).
+//!
+//! Nobody knows which programs rely on a lost change. So a loss *stops* all sessions (setsid(2)) that existed at that time,
+//! with all programs that they start later. A stopped program changes nothing, and does not list a directory that has lost
+//! entries. A file that has lost changes is *damaged*, and no program can use its content.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -20,31 +24,51 @@ pub const LOSS_MESSAGE: &str = "the process of the mount has died with unsent ch
 const MAX_LATER_THREADS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 const VERDICT_TIME: Duration = Duration::from_secs(1);
 
-/// A crash that has lost changes. Any program that ran at that time may rely on them.
+/// A crash that has lost changes.
 pub struct Loss {
     /// The time of the last request before the crash, since the boot.
     time: Duration,
+    /// The sessions that are stopped.
+    sessions: BTreeSet<u32>,
     later_threads: Mutex<LruCache<u32, Instant>>,
+    /// The damaged inodes, which may also be directories.
+    damaged: Mutex<BTreeMap<u64, Note>>,
     _note: Note,
 }
 
 impl Loss {
-    pub fn new(time: Duration, notes: &Notes) -> Self {
-        let note = notes.add(Kind::Loss, &[time.as_nanos() as u64]);
-        Self { time, later_threads: Mutex::new(LruCache::new(MAX_LATER_THREADS)), _note: note }
+    pub fn new(time: Duration, sessions: BTreeSet<u32>, notes: &Notes) -> Self {
+        let table = pando_notes::table(sessions.iter().map(|session| [u64::from(*session)]));
+        let note = notes.add_with(Kind::Loss, &[time.as_nanos() as u64], &table);
+        let later_threads = Mutex::new(LruCache::new(MAX_LATER_THREADS));
+        Self { time, sessions, later_threads, damaged: Mutex::default(), _note: note }
     }
 
-    /// Returns true unless the process of a thread has surely begun after the crash.
-    fn concerns(&self, processes: &Processes, thread: u32) -> bool {
+    /// Marks an inode as damaged. Returns false if it was so already.
+    pub fn add_damaged(&self, ino: u64, notes: &Notes) -> bool {
+        self.damaged.lock().insert(ino, notes.add(Kind::Damaged, &[ino])).is_none()
+    }
+
+    /// Returns true unless both the process of a thread and its session have surely begun after the crash.
+    fn stops(&self, processes: &Processes, thread: u32) -> bool {
         if self.later_threads.lock().get(&thread).is_some_and(|time| time.elapsed() < VERDICT_TIME) {
             return false;
         }
+        if !processes.shows(thread) {
+            return true;
+        }
         // The thread that has submitted an asynchronous write may have ended. Its open file decides then.
-        let is_earlier = !processes.shows(thread) || processes.start_of(thread).is_some_and(|start| start <= self.time);
-        if !is_earlier {
+        let Some(session) = processes.session_of(thread) else { return false };
+        let is_later = processes.start_of(thread).is_some_and(|start| start > self.time) && !self.has_session(session);
+        if is_later {
             self.later_threads.lock().put(thread, Instant::now());
         }
-        is_earlier
+        !is_later
+    }
+
+    fn has_session(&self, session: u32) -> bool {
+        // All sessions from outside of the PID namespace have the id 0.
+        session == 0 || self.sessions.contains(&session)
     }
 }
 
@@ -62,7 +86,7 @@ pub struct Aftermath {
 
 impl Mounted {
     /// Checks a request before its work. Writes check themselves, because those of pages have no program.
-    pub fn check_after_crash(&self, operation: &str, id: RequestId, thread: u32) -> Result<()> {
+    pub fn check_after_crash(&self, operation: &str, id: RequestId, thread: u32, ino: u64) -> Result<()> {
         let unanswered_from = self.aftermath.unanswered_from.load(Ordering::Relaxed);
         if unanswered_from != 0 {
             self.aftermath.unanswered_from.store(0, Ordering::Relaxed);
@@ -73,31 +97,41 @@ impl Mounted {
             // Nobody would repeat these requests, so a failure would keep locks, or lose pages.
             let is_needed = matches!(operation, "release" | "releasedir" | "flush" | "setlk" | "flock" | "write");
             if self.aftermath.fails_repeats && !is_needed {
-                return Err(Errno::EIO);
+                // EIO would detach mounts (see `fail_requests`), and after EINTR the program would repeat the lookup.
+                return Err(if operation == "lookup" { Errno::ENOMEM } else { Errno::EIO });
             }
         }
         match operation {
-            "fsync" | "fsyncdir" | "syncfs" => self.check_program(thread),
-            "fallocate" | "copy_file_range" => self.check_change(id, thread),
-            _ if snapshots::is_change(operation) => self.check_change(id, thread),
+            "fsyncdir" | "syncfs" => self.check_program(thread),
+            "fsync" => self.check_program(thread).and(self.check_damage(ino)),
+            "opendir" | "readdir" if self.is_damaged(ino) => self.check_program(thread),
+            "read" | "lseek" => self.check_damage(ino),
+            "fallocate" | "copy_file_range" => self.check_write(id, thread, ino),
+            // `Call::unlink` knows the file.
+            "unlink" => self.begin_change(id),
+            _ if snapshots::is_change(operation) => self.begin_change(id).and_then(|()| self.check_program(thread)),
             _ => Ok(()),
         }
     }
 
-    /// Refuses a change that may have been done already, or that may build on lost ones. Notes the job of any other.
-    pub fn check_change(&self, id: RequestId, thread: u32) -> Result<()> {
-        if !self.notes.are_kept() {
-            return Ok(());
+    /// Counts a change, and refuses one that may have been done already.
+    fn begin_change(&self, id: RequestId) -> Result<()> {
+        self.change_count.fetch_add(1, Ordering::Relaxed);
+        if device::is_resent(id) { Err(Errno::EIO) } else { Ok(()) }
+    }
+
+    /// Refuses a write that may have been done already, or that may build on lost changes.
+    pub fn check_write(&self, id: RequestId, thread: u32, ino: u64) -> Result<()> {
+        let checked = self.begin_change(id).and_then(|()| self.check_program(thread));
+        checked.inspect_err(|_| self.note_refused_write(ino))?;
+        self.check_damage(ino)
+    }
+
+    /// Marks a file as damaged whose program cannot finish it. That program may remove it then.
+    pub fn note_refused_write(&self, ino: u64) {
+        if self.aftermath.loss.as_ref().is_some_and(|loss| loss.add_damaged(ino, &self.notes)) {
+            tracing::error!(ino, "a write has failed after the loss, so its file gives EIO: write the file again");
         }
-        let mut jobs = self.jobs.lock();
-        if jobs.tell(thread) || device::is_resent(id) {
-            return Err(Errno::EIO);
-        }
-        jobs.note_change(thread, &self.notes, || {
-            self.waiting.lock().is_empty() && self.connection.last_cache().is_stored()
-        });
-        drop(jobs);
-        self.check_program(thread)
     }
 
     /// Refuses each use of a file without a name that has lost writes.
@@ -105,15 +139,31 @@ impl Mounted {
         if self.aftermath.lost_contents.contains(&ino) { Err(Errno::EIO) } else { Ok(()) }
     }
 
-    fn check_program(&self, thread: u32) -> Result<()> {
-        let is_concerned = self.aftermath.loss.as_ref().is_some_and(|loss| loss.concerns(&self.processes, thread));
-        if is_concerned { Err(Errno::EIO) } else { Ok(()) }
+    pub fn is_damaged(&self, ino: u64) -> bool {
+        self.aftermath.loss.as_ref().is_some_and(|loss| loss.damaged.lock().contains_key(&ino))
     }
 
-    /// Answers those of these requests that an earlier process has read.
-    pub fn fail_unanswered(&self, ids: impl Iterator<Item = u64>) {
+    pub fn check_damage(&self, ino: u64) -> Result<()> {
+        if self.is_damaged(ino) { Err(Errno::EIO) } else { Ok(()) }
+    }
+
+    /// Notes that a program has emptied a file in order to write it again.
+    pub fn end_damage(&self, ino: u64) {
+        if let Some(loss) = &self.aftermath.loss {
+            loss.damaged.lock().remove(&ino);
+        }
+    }
+
+    /// Refuses a call of a program that a loss has stopped.
+    pub fn check_program(&self, thread: u32) -> Result<()> {
+        let is_stopped = self.aftermath.loss.as_ref().is_some_and(|loss| loss.stops(&self.processes, thread));
+        if is_stopped { Err(Errno::EIO) } else { Ok(()) }
+    }
+
+    /// Answers those of these requests that an earlier process has read, and has not begun.
+    fn fail_unanswered(&self, ids: impl Iterator<Item = u64>) {
         let Some(connection) = self.device.get() else { return };
-        for id in fail_requests(connection, ids) {
+        for id in fail_requests(connection, ids, &BTreeSet::new()) {
             self.undo_open(FileHandle(id));
         }
     }
@@ -131,8 +181,17 @@ impl Mounted {
     }
 }
 
-/// Answers with EIO, and returns the ids that have waited for that. The kernel refuses all others.
-pub fn fail_requests(connection: &std::os::fd::OwnedFd, ids: impl Iterator<Item = u64>) -> Vec<u64> {
+/// Fails requests, and returns the ids that have waited for that. The kernel refuses all others.
+///
+/// The requests in `begun` may have had an effect, and get EIO. All others get EINTR, because they may be lookups: after any
+/// error but that and ENOMEM, Linux drops the name, and detaches all mounts below it.
+pub fn fail_requests(
+    connection: &std::os::fd::OwnedFd,
+    ids: impl Iterator<Item = u64>,
+    begun: &BTreeSet<u64>,
+) -> Vec<u64> {
+    let fail =
+        |id: &u64| device::answer(connection, *id, Err(if begun.contains(id) { Errno::EIO } else { Errno::EINTR }));
     // 0 means a notification, and an odd id an interrupt.
-    ids.filter(|id| *id != 0 && id.is_multiple_of(2) && device::answer(connection, *id, Err(Errno::EIO))).collect()
+    ids.filter(|id| *id != 0 && id.is_multiple_of(2)).filter(fail).collect()
 }

@@ -1,6 +1,7 @@
 //! Requests about open files and their data.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use fuser::{Errno, FileHandle, FopenFlags, InitFlags, LockOwner, OpenFlags, WriteFlags};
@@ -38,7 +39,8 @@ impl Call {
         let may_bypass_pages = !convert::reads(flags)
             && kernel.offers(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP)
             && !kernel.pages(|pages| pages.is_open(ino));
-        let is_direct = appends || may_bypass_pages;
+        // R141: a read of a damaged file has to reach the mount, also if the file is empty.
+        let is_direct = appends || may_bypass_pages || self.mount.is_damaged(ino);
         OpenMode {
             is_direct,
             only_reads: !convert::writes(flags) && !convert::flags(flags).intersects(OFlags::DIRECT | OFlags::TRUNC),
@@ -85,6 +87,12 @@ impl Call {
             return Box::pin(self.open_in_snapshot(flags)).await;
         }
         self.mount.check_content(self.ino)?;
+        // R141: the kernel does not say whether an open for writing goes on to empty the file.
+        if convert::writes(flags) {
+            self.mount.check_program(self.pid)?
+        } else {
+            self.mount.check_damage(self.ino)?
+        }
         let cache = self.mount.connection.cache().await;
         // R75: the kernel has checked the permissions of the local user, and lets root pass.
         let (rights, mask) =
@@ -198,9 +206,11 @@ impl Call {
         // Pages of a mapped file have a place, whatever the flags of the open file are.
         let is_page = kind.contains(WriteFlags::FUSE_WRITE_CACHE);
         // R141: the kernel would drop a page that is refused. The next fsync or close reports the crash.
-        if !is_page {
-            self.mount.check_change(self.id, self.pid)?;
-            open.check_crash()?;
+        if is_page {
+            self.mount.change_count.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.mount.check_write(self.id, self.pid, self.ino)?;
+            open.check_crash().inspect_err(|_| self.mount.note_refused_write(self.ino))?;
         }
         let has_append_flag = !is_page && convert::flags(flags).contains(OFlags::APPEND);
         // The kernel sends the parts of a large asynchronous append at the same time. Nothing may wait before this lock.

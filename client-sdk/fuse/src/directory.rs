@@ -1,11 +1,10 @@
 //! Requests about open directories.
 
 use std::ffi::OsStr;
-use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 
-use fuser::{Errno, FileHandle, FileType, FopenFlags, ReplyDirectory, ReplyDirectoryPlus};
-use pando_client::{Cache, Caller, Covered};
+use fuser::{Errno, FileHandle, FileType, FopenFlags, INodeNo, ReplyDirectory, ReplyDirectoryPlus};
+use pando_client::{Cache, Caller, Covered, DirEntry, FileKind, Inode};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::Result;
@@ -35,9 +34,13 @@ impl Listed {
         self.listing.entries_after(&self.call.mount.kernel, self.call.ino, self.offset)
     }
 
+    fn shown_number(&self, ino: u64) -> INodeNo {
+        self.call.mount.shown_number(self.call.mount.kernel.to_kernel(ino))
+    }
+
     pub fn reply(&self, mut reply: ReplyDirectory) {
         for ListedEntry { ino, position, kind, name } in self.entries() {
-            if reply.add(self.call.mount.kernel.to_kernel(ino), position, kind, OsStr::from_bytes(name)) {
+            if reply.add(self.shown_number(ino), position, kind, OsStr::from_bytes(name)) {
                 break;
             }
         }
@@ -46,8 +49,6 @@ impl Listed {
 
     /// Replies with the entries, and with the answers to lookups of those that the cache has.
     pub fn reply_with_attributes(&self, reply: ReplyDirectoryPlus) {
-        let mount = &self.call.mount;
-        let Some(device) = mount.device.get() else { return reply.error(Errno::EIO) };
         let mut reply = ListingReply::new(reply);
         let in_snapshot = self.call.lookups_in_snapshot(&self.cache);
         for listed in self.entries() {
@@ -55,9 +56,9 @@ impl Listed {
                 break;
             }
             let entry = in_snapshot.as_ref().map_or_else(|| self.look_up(&listed), |look_up| look_up(listed.name));
-            reply.add(mount.kernel.to_kernel(listed.ino).0, &listed, entry);
+            reply.add(self.shown_number(listed.ino), &listed, entry);
         }
-        reply.send(device.as_fd(), self.call.id);
+        reply.send(&self.call.mount, self.call.id);
     }
 
     /// Returns the answer to a lookup of a file, if the kernel may keep it.
@@ -113,6 +114,21 @@ impl Call {
         Ok(Opened { handle: self.add_directory(listing), flags })
     }
 
+    /// Finds the inherited numbers of entries, so that a listing has the numbers that stat(2) shows (R151).
+    async fn learn_numbers(&self, dir: &Inode<'_>, entries: &[DirEntry]) {
+        let Some(numbers) = &self.mount.inherited_numbers else { return };
+        for entry in entries.iter().filter(|it| it.kind() != FileKind::Directory && numbers.get(it.ino()).is_none()) {
+            let found = match dir.find_listed(entry.name(), entry.ino()) {
+                Some(found) => Some(found.value),
+                // The lookup of such an entry reports its error.
+                None => dir.find(entry.name()).await.ok().and_then(|found| found.value),
+            };
+            if let Some(found) = found {
+                numbers.add(found.ino(), found.as_proto().inherited_ino);
+            }
+        }
+    }
+
     /// Registers an open directory.
     pub fn add_directory(&self, listing: Listing) -> FileHandle {
         let handle = self.new_handle();
@@ -162,6 +178,9 @@ impl Call {
                 Err(Errno::ESTALE | Errno::ENOENT) => (Vec::new(), true),
                 page => page?,
             };
+            if call.mount.inherited_numbers.is_some() {
+                Box::pin(call.learn_numbers(dir, &entries)).await;
+            }
             Ok((Page::new(call.ino, entries.iter().map(|entry| (entry.name(), entry.ino(), entry.kind()))), is_last))
         };
         listing.seek(offset, &Source { dir: self.ino, recent: &self.mount.recent_pages, read }).await?;

@@ -21,7 +21,7 @@ pub enum Fact {
     NoDev,
     /// The kernel has stopped its opens (R135).
     LacksOpens,
-    /// The id of the last request.
+    /// The id of the last request, which is even, plus 1 for a lookup.
     LastRequest,
     /// The [`time_since_boot`] of the last request or answer, in nanoseconds.
     LastActivity,

@@ -5,14 +5,14 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner, OpenFlags,
-    Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
-    ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId,
-    StatxAttr, StatxMask, TimeOrNow, WriteFlags,
+    BsdFileFlags, Errno, FileAttr, FileHandle, Filesystem, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
+    RequestId, StatxAttr, StatxMask, TimeOrNow, WriteFlags,
 };
 use pando_client::{AttributeChanges, FileKind, FileLock};
 
@@ -20,6 +20,7 @@ use crate::convert::GENERATION;
 use crate::data::Opened;
 use crate::directory::Listed;
 use crate::facts::Fact;
+use crate::listing_reply::send_entry;
 use crate::locks::END_OF_FILE;
 use crate::mounted::Mounted;
 use crate::moved_dirs::may_be_stand_in;
@@ -58,8 +59,23 @@ fn empty(reply: ReplyEmpty) -> impl FnOnce(Result<()>) {
     answer!(reply, |()| reply.ok())
 }
 
-fn entry(reply: ReplyEntry) -> impl FnOnce(Result<Entry>) {
-    answer!(reply, |it| reply.entry_with_ttls(&it.attribute_timeout, &it.name_timeout, &it.attributes, GENERATION))
+/// Returns the mount if it shows other inode numbers than those of its nodes.
+fn renumbering(mount: &Arc<Mounted>) -> Option<Arc<Mounted>> {
+    mount.inherited_numbers.is_some().then(|| Arc::clone(mount))
+}
+
+fn entry(mount: &Arc<Mounted>, request: &Request, reply: ReplyEntry) -> impl FnOnce(Result<Entry>) + use<> {
+    let mount = renumbering(mount);
+    let id = request.request_id();
+    answer!(reply, |it| match mount.filter(|mount| mount.shown_number(it.attributes.ino) != it.attributes.ino) {
+        Some(mount) => send_entry(&mount, id, &it, reply),
+        None => reply.entry_with_ttls(&it.attribute_timeout, &it.name_timeout, &it.attributes, GENERATION),
+    })
+}
+
+fn attr(mount: &Arc<Mounted>, reply: ReplyAttr) -> impl FnOnce(Result<(FileAttr, Duration)>) + use<> {
+    let mount = renumbering(mount);
+    answer!(reply, |(found, timeout)| reply.attr(&timeout, &mount.map_or(found, |mount| mount.shown(found))))
 }
 
 fn created(reply: ReplyCreate) -> impl FnOnce(Result<(Entry, Opened)>) {
@@ -139,17 +155,19 @@ impl Filesystem for MountedFilesystem {
     }
 
     fn lookup(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        serve(&self.0, request, target("lookup", dir, &[dir]), |call| call.lookup(owned(name)), entry(reply));
+        let answer = entry(&self.0, request, reply);
+        serve(&self.0, request, target("lookup", dir, &[dir]), |call| call.lookup(owned(name)), answer);
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
-        let answer = answer!(reply, |(attributes, timeout)| reply.attr(&timeout, &attributes));
+        let answer = attr(&self.0, reply);
         serve(&self.0, request, target("getattr", ino, &[]), |call| call.getattr(handle), answer);
     }
 
     fn statx(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, _: u32, _: StatxMask, reply: ReplyStatx) {
-        let with_birth = |found: fuser::FileAttr| StatxAttr { btime: Some(found.crtime), ..found.into() };
-        let answer = answer!(reply, |(attributes, timeout)| reply.statx(&timeout, &with_birth(attributes)));
+        let mount = Arc::clone(&self.0);
+        let with_birth = |found: FileAttr| StatxAttr { btime: Some(found.crtime), ..found.into() };
+        let answer = answer!(reply, |(found, timeout)| reply.statx(&timeout, &with_birth(mount.shown(found))));
         serve(&self.0, request, target("statx", ino, &[]), |call| call.getattr(None), answer);
     }
 
@@ -176,7 +194,7 @@ impl Filesystem for MountedFilesystem {
         let mtime = mtime.filter(|time| size.is_none() || *time != TimeOrNow::Now);
         let (mode, accessed, modified) = (mode.map(|mode| mode & 0o7777), convert::time(atime), convert::time(mtime));
         let changes = AttributeChanges { mode, uid, gid, size, min_size: None, accessed, modified };
-        let answer = answer!(reply, |(attributes, timeout)| reply.attr(&timeout, &attributes));
+        let answer = attr(&self.0, reply);
         serve(&self.0, request, target("setattr", ino, &[ino]), |call| call.setattr(changes, handle.is_some()), answer);
     }
 
@@ -201,7 +219,7 @@ impl Filesystem for MountedFilesystem {
             request,
             target("mknod", dir, &[dir]),
             |call| call.owned_by(owner).masked_by(umask).create_node(owned(name), kind, mode, device),
-            entry(reply),
+            entry(&self.0, request, reply),
         );
     }
 
@@ -221,7 +239,7 @@ impl Filesystem for MountedFilesystem {
             request,
             target("mkdir", dir, &[dir]),
             |call| call.owned_by(owner).masked_by(umask).create_node(owned(name), kind, mode, 0),
-            entry(reply),
+            entry(&self.0, request, reply),
         );
     }
 
@@ -231,12 +249,13 @@ impl Filesystem for MountedFilesystem {
             request,
             target("symlink", dir, &[dir]),
             |call| call.owned_by(owner).symlink(owned(name), owned(to.as_os_str())),
-            entry(reply),
+            entry(&self.0, request, reply),
         );
     }
 
     fn link(&self, request: &Request, existing: INodeNo, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        serve(&self.0, request, target("link", dir, &[dir]), |call| call.link(owned(name), existing.0), entry(reply));
+        let answer = entry(&self.0, request, reply);
+        serve(&self.0, request, target("link", dir, &[dir]), |call| call.link(owned(name), existing.0), answer);
     }
 
     fn create(
@@ -426,6 +445,9 @@ impl Filesystem for MountedFilesystem {
         // The kernel then copies the bytes itself, and does not ask again.
         if !self.0.options.shares_copies {
             return reply.error(Errno::ENOSYS);
+        }
+        if let Err(errno) = self.0.check_damage(source.0) {
+            return reply.error(errno);
         }
         let share = |call: crate::call::Call| call.share(handle, offset, source.0, start..start.saturating_add(length));
         serve(

@@ -41,7 +41,8 @@ fn wanted_file(note: &Note) -> InheritedFile {
 
 impl Mounted {
     /// Fills the tables. Returns the locks whose last change may be lost, for [`inherit_locks`](Self::inherit_locks).
-    pub async fn inherit(&mut self, accepts_loss: bool) -> BTreeSet<[u64; 3]> {
+    /// `sessions` are those of the machine soon after the end of the earlier process.
+    pub async fn inherit(&mut self, accepts_loss: bool, sessions: BTreeSet<u32>) -> BTreeSet<[u64; 3]> {
         let notes = self.notes.clone();
         self.has_acls = self.facts.holds(Fact::HasAcls);
         self.unopened.is_in_use.store(self.facts.holds(Fact::LacksOpens), Ordering::Relaxed);
@@ -54,7 +55,7 @@ impl Mounted {
         let file_notes: Vec<Note> = notes.inherited(Kind::OpenFile).into_iter().map(|found| found.keep()).collect();
         let inheritance =
             self.connection.last_cache().inherit(&Vec::from_iter(file_notes.iter().map(wanted_file))).await;
-        self.inherit_loss(inheritance.has_lost_changes, accepts_loss);
+        self.inherit_loss(inheritance.has_lost_changes, accepts_loss, sessions);
         let written: BTreeSet<u64> = notes.inherited(Kind::Request).iter().map(|found| found.words::<2>()[1]).collect();
         for (note, file) in file_notes.into_iter().zip(inheritance.files) {
             let ino = word(&note, FileWord::Ino);
@@ -95,20 +96,34 @@ impl Mounted {
     }
 
     /// Takes over an earlier loss unless it is accepted, and adds that of the last process.
-    fn inherit_loss(&mut self, has_lost_changes: bool, accepts_loss: bool) {
+    fn inherit_loss(&mut self, has_lost_changes: bool, accepts_loss: bool, mut sessions: BTreeSet<u32>) {
         let notes = &self.notes;
         let mut time = None;
-        if !accepts_loss {
-            time = notes.inherited(Kind::Loss).iter().map(|found| Duration::from_nanos(found.words::<1>()[0])).max();
-            self.jobs.get_mut().inherit(Kind::UntoldJob, notes);
+        let mut damaged = Vec::new();
+        if !accepts_loss && let Some(last) = notes.inherited(Kind::Loss).iter().max_by_key(|found| found.words::<1>()) {
+            time = Some(Duration::from_nanos(last.words::<1>()[0]));
+            damaged.extend(notes.inherited(Kind::Damaged).iter().flat_map(|found| found.words::<1>()));
+            // Release 0.5 has noted no sessions. Those of the present include them.
+            if !has_lost_changes && !last.bytes().is_empty() {
+                sessions = last.rows().into_iter().map(|[session]| session as u32).collect();
+            }
+        }
+        if accepts_loss && !has_lost_changes {
+            let _ = self.connection.last_cache().report_losses();
         }
         if has_lost_changes {
-            let cure = "start them again, or run `pando update-mount --accept-loss`";
-            tracing::error!(dir = ?self.place, "{LOSS_MESSAGE}; running programs get EIO for changes: {cure}");
+            let effect = "these give EIO, and so do all changes from the present sessions of this machine";
+            let cure = "check the files, and run `pando update-mount --accept-loss`";
+            tracing::error!(dir = ?self.place, "{LOSS_MESSAGE}; {effect}: {cure}");
             time = Some(self.facts.last_activity());
-            self.jobs.get_mut().inherit(Kind::Job, notes);
+            damaged.extend(notes.inherited(Kind::Change).iter().flat_map(|found| found.words::<3>()));
         }
-        self.aftermath.loss = time.map(|time| Loss::new(time, notes));
+        let Some(time) = time else { return };
+        let loss = Loss::new(time, sessions, notes);
+        for ino in damaged.into_iter().filter(|ino| *ino != 0) {
+            loss.add_damaged(ino, notes);
+        }
+        self.aftermath.loss = Some(loss);
     }
 
     /// Takes over the holders of locks. Releases the locks that no open file relies on.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `mount.rs`, `options.rs` | [`Mount`]: start and end of a mount; its options |
 //! | `mount/take_over.rs`, `inherit.rs`, `park.rs`, `gate.rs` | a process continues the mount of another one; that one stops for it (R140) |
-//! | `facts.rs`, `crash.rs`, `jobs.rs` | the note about the mount itself; the calls that fail after a crash (R141) |
+//! | `facts.rs`, `crash.rs` | the note about the mount itself; the calls that fail after a crash (R141) |
 //! | `kept.rs`, `link.rs`, `device.rs` | the descriptors that keep a mount alive; their transport; `/dev/fuse` past fuser |
 //! | `mount_table.rs` | [`MountEntry`]: the mounts of this machine |
 //! | `mount_point.rs` | [`MountPoint`]: the unmount; the guard of the directory below a mount |
@@ -27,6 +27,7 @@
 //! | `moved_dirs.rs` | directories that another client has moved (R112) |
 //! | `call/stat_process.rs` | calls on this mount by another process, which make the kernel take a size or move a name |
 //! | `files.rs`, `listing.rs`, `lock_table.rs` | open files, open directories, holders of locks |
+//! | `inherited_numbers.rs` | the inode numbers that a job sees (R151) |
 //! | `last_attributes.rs` | the attributes of directories and special files after their removal |
 //! | `listing_credit.rs` | the listings that come without attributes |
 //! | `convert.rs`, `listing_reply.rs` | attributes, flags, errors and listings in the form of the kernel |
@@ -54,7 +55,7 @@ mod filesystem;
 mod frame;
 mod gate;
 mod inherit;
-mod jobs;
+mod inherited_numbers;
 mod kept;
 mod kernel_cache;
 mod last_attributes;
@@ -91,6 +92,7 @@ mod spin;
 mod unopened;
 mod write_call;
 
+pub use call::stat_process::serve_as_helper;
 pub use device::Handshake;
 pub use kept::KeptMount;
 pub use link::{Link, Listener};

@@ -269,6 +269,12 @@ impl Mount {
         self.guard_problem.as_deref()
     }
 
+    /// Returns a function that counts the requests so far that were meant to change something.
+    pub fn change_counter(&self) -> impl Fn() -> u64 + use<> {
+        let count = self.mounted.upgrade().map(|mounted| Arc::clone(&mounted.change_count)).unwrap_or_default();
+        move || count.load(Ordering::Relaxed)
+    }
+
     /// Returns the place of the mount.
     pub fn mount_point(&self) -> MountPoint {
         self.point.clone()

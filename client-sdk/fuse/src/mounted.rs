@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use fuser::RequestId;
+use fuser::{FileAttr, INodeNo, RequestId};
 use futures_util::future::BoxFuture;
 use lru::LruCache;
 use pando_client::{ReconnectingCache, SnapshotCache, SnapshotFile, SnapshotPath};
@@ -24,7 +24,7 @@ use crate::facts::Facts;
 use crate::files::{Handles, MountedFile};
 use crate::frame::MountedFrame;
 use crate::gate::Gate;
-use crate::jobs::Jobs;
+use crate::inherited_numbers::InheritedNumbers;
 use crate::kernel_cache::KernelCache;
 use crate::last_attributes::LastAttributes;
 use crate::listing::{MountedDirectory, RecentPages};
@@ -69,7 +69,10 @@ pub struct Mounted {
     pub notes: Notes,
     pub facts: Facts,
     pub gate: Gate,
-    pub jobs: Mutex<Jobs>,
+    /// The number of requests that were meant to change something.
+    pub change_count: Arc<AtomicU64>,
+    /// Set on the mount of a job.
+    pub inherited_numbers: Option<InheritedNumbers>,
     pub aftermath: Aftermath,
     pub files: Handles<MountedFile>,
     pub directories: Handles<MountedDirectory>,
@@ -131,6 +134,7 @@ impl Mounted {
             read_replies: ReadReplies::new(options.data_threads()),
             snapshot_cache: SnapshotCache::new(&connection.last_cache()),
             unopened: Unopened::new(),
+            inherited_numbers: options.inherits_numbers.then(InheritedNumbers::default),
             options,
             source,
             place,
@@ -152,7 +156,7 @@ impl Mounted {
             listing_credit: ListingCredit::default(),
             recent_pages: RecentPages::new(&notes),
             last_attributes: LastAttributes::new(&notes),
-            jobs: Mutex::new(Jobs::new()),
+            change_count: Arc::default(),
             link_targets: Mutex::new(LruCache::new(MAX_LINK_TARGETS)),
             shown_owners: Mutex::new(LruCache::new(MAX_SHOWN_OWNERS)),
             retrying: Mutex::new(LruCache::new(MAX_RETRYING_THREADS)),
@@ -166,6 +170,16 @@ impl Mounted {
             gate: Gate::default(),
             aftermath: Aftermath::default(),
         }
+    }
+
+    /// Returns the inode number that programs see for the number of a node.
+    pub fn shown_number(&self, node: INodeNo) -> INodeNo {
+        self.inherited_numbers.as_ref().and_then(|numbers| numbers.get(node.0)).map_or(node, INodeNo)
+    }
+
+    /// Returns attributes with the inode number that programs see.
+    pub fn shown(&self, attributes: FileAttr) -> FileAttr {
+        FileAttr { ino: self.shown_number(attributes.ino), ..attributes }
     }
 
     /// Notes that the process of a request has got a signal.

@@ -178,7 +178,7 @@ impl Call {
         if Ino(existing).is_in_snapshot() {
             return Err(Errno::EXDEV);
         }
-        self.mount.check_content(existing)?;
+        self.mount.check_content(existing).and(self.mount.check_damage(existing))?;
         let cache = self.mount.connection.cache().await;
         let created = as_user!(self, cache, Rights::Ids, |dir| dir.create_link(&name, existing))?;
         Ok(self.created(&cache, &name, created).await)
@@ -236,6 +236,9 @@ impl Call {
             // The kernel looks the name up again.
             return Err(Errno::ESTALE);
         }
+        if !convert::flags(flags).contains(OFlags::TRUNC) {
+            self.mount.check_damage(found.ino())?;
+        }
         let inode = cache.inode(found.ino(), self.caller(cache, Rights::Groups));
         let file = match inode.open(convert::writes(flags), convert::access_mask(flags)).await.map_err(errno) {
             Err(Errno::ESTALE) => return Ok(None),
@@ -245,11 +248,26 @@ impl Call {
         };
         let size = convert::flags(flags).contains(OFlags::TRUNC).then_some(0);
         let found = inode.set_attributes(AttributeChanges { size, ..AttributeChanges::default() }, false).await;
-        Ok(Some((file, Covered { value: found.map_err(errno)?.value, coverage: None })))
+        let found = found.map_err(errno)?.value;
+        self.mount.end_damage(found.ino());
+        Ok(Some((file, Covered { value: found, coverage: None })))
+    }
+
+    /// Returns true if a name leads to a file that has lost changes in a crash (R141).
+    async fn is_damaged_file(&self, cache: &Cache, dir: u64, name: &[u8]) -> Result<bool> {
+        if self.mount.aftermath.loss.is_none() {
+            return Ok(false);
+        }
+        let found = Box::pin(cache.inode(dir, self.reader(cache)).find(name)).await.map_err(errno)?.value;
+        Ok(found.is_some_and(|found| found.is_file() && self.mount.is_damaged(found.ino())))
     }
 
     pub async fn unlink(self, name: Vec<u8>) -> Result<()> {
         let cache = self.mount.connection.cache().await;
+        // R141: a stopped program may clean up. Any other removal could tell somebody that its work is done.
+        if !self.is_damaged_file(&cache, self.ino, &name).await? {
+            self.mount.check_program(self.pid)?;
+        }
         let remover = self.remover(&cache);
         as_user!(self, cache, Rights::Ids, |dir| dir.by_remover(remover.clone()).remove_file(&name))
             .map(|()| self.mount.kernel.forget_name(self.ino, &name))
@@ -279,6 +297,10 @@ impl Call {
             _ => return Err(Errno::EINVAL),
         };
         let cache = self.mount.connection.cache().await;
+        // R141: other mounts would take the file under its final name for a whole one.
+        if self.is_damaged_file(&cache, self.ino, &from).await? {
+            return Err(Errno::EIO);
+        }
         self.mount.kernel.moved_dirs.lock().begin_rename(self.pid);
         let renamed = as_user!(self, cache, Rights::Ids, |dir| dir.rename(&from, to_dir, &to, mode))?;
         let names = [(self.ino, &from[..]), (to_dir, &to[..])];

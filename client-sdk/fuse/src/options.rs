@@ -62,6 +62,10 @@ pub struct MountOptions {
     pub slow_time: Option<Duration>,
     /// No other mount is meant to change the tree, so the kernel keeps names longer. Such changes still show at once (R43).
     pub is_private: bool,
+    /// The files of a clone show the inode numbers of their sources (R151). Such a mount cannot hand over.
+    pub inherits_numbers: bool,
+    /// A program that calls [`serve_as_helper`](crate::serve_as_helper) at its start, if that of this process does not.
+    pub helper: Option<PathBuf>,
 }
 
 /// A directory that has the mounted one as an entry. Programs that stay on one file system thus find both its entries.

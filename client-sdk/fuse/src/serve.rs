@@ -50,7 +50,8 @@ pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     reply: impl FnOnce(Result<T>) + Send + 'static,
 ) {
     let began = Instant::now();
-    mount.facts.set(Fact::LastRequest, crate::device::first_id(request.request_id()));
+    let is_lookup = u64::from(target.operation == "lookup");
+    mount.facts.set(Fact::LastRequest, crate::device::first_id(request.request_id()) | is_lookup);
     mount.facts.note_activity();
     begin(mount, request, target, began, work, reply);
     mount.gate.pass();
@@ -82,19 +83,19 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
         operation,
         locked.iter().map(|dir| mount.kernel.to_cluster(*dir)).chain([ino]),
     ) {
-        count_request(mount, operation, pid, began, Some(&Errno::EROFS));
+        count_request(mount, operation, began, Some(&Errno::EROFS));
         return reply(Err(Errno::EROFS));
     }
     let span = tracing::debug_span!("request", operation, id = id.0, ino, pid);
     let _runtime = mount.runtime.enter();
-    if let Err(errno) = mount.check_after_crash(operation, id, pid) {
-        count_request(mount, operation, pid, began, Some(&errno));
+    if let Err(errno) = mount.check_after_crash(operation, id, pid, ino) {
+        count_request(mount, operation, began, Some(&errno));
         return reply(Err(errno));
     }
     // The span stays outside of the box, which saves a copy of the large future.
     let mut work = Box::pin(work(Call::new(Arc::clone(mount), request, ino))).instrument(span);
     if let Poll::Ready(outcome) = Pin::new(&mut work).poll(&mut Context::from_waker(Waker::noop())) {
-        count_request(mount, operation, pid, began, outcome.as_ref().err());
+        count_request(mount, operation, began, outcome.as_ref().err());
         return reply(outcome);
     }
     if let Some(metrics) = &mount.metrics {
@@ -105,7 +106,8 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     for dir in &locked {
         mount.kernel.set_busy(*dir, true);
     }
-    let note = mount.notes.add(pando_notes::Kind::Request, &[id.0, if operation == "write" { ino } else { 0 }]);
+    let written = if operation == "write" { ino } else { 0 };
+    let note = mount.notes.add(pando_notes::Kind::Request, &[id.0, written, (operation == "lookup").into()]);
     let (signal, signalled) = watch::channel(false);
     mount.waiting.lock().insert(id, signal);
     let mount = Arc::clone(mount);
@@ -125,7 +127,7 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
         if matches!(outcome, Err(Errno::ESTALE)) {
             mount.retrying.lock().put(pid, Instant::now());
         }
-        count_request(&mount, operation, pid, began, outcome.as_ref().err());
+        count_request(&mount, operation, began, outcome.as_ref().err());
         mount.facts.note_activity();
         reply(outcome);
         drop(note);
@@ -135,11 +137,7 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     });
 }
 
-fn count_request(mount: &Mounted, operation: &str, thread: u32, began: Instant, error: Option<&Errno>) {
-    // R141: the job has got its error. One of close(2) would not count, because an exit drops it.
-    if error == Some(&Errno::EIO) && matches!(operation, "fsync" | "fsyncdir") {
-        mount.jobs.lock().tell(thread);
-    }
+fn count_request(mount: &Mounted, operation: &str, began: Instant, error: Option<&Errno>) {
     if let Some(metrics) = &mount.metrics {
         metrics.count_request(operation, began.elapsed(), error);
     }

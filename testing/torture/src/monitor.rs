@@ -31,7 +31,8 @@ pub enum Impact {
     CutOff(usize),
     /// This mount does not run. The kernel may also answer from an outdated cache.
     Paused(usize),
-    /// The process of this mount has died. Its changes may fail until the loss is accepted (R141).
+    /// The process of this mount has died. Its changes, and its reads of damaged files, may fail until the loss is accepted
+    /// (R141).
     Crashed(usize),
     /// Too few daemons work. All calls wait.
     Outage,
@@ -199,9 +200,8 @@ impl Monitor {
                 && call.path.starts_with(&files::subtree(files::KEPT_RANK));
             was_full && (call.operation.needs_space() || stores_version)
         } else {
-            // An open may be one that truncates.
-            let may_change = errno == Errno::EIO && !matches!(call.operation, Operation::Read | Operation::List);
-            self.time_since(now, |impact| impact.isolates(client) || may_change && impact == Impact::Crashed(client))
+            let may_be_loss = errno == Errno::EIO;
+            self.time_since(now, |impact| impact.isolates(client) || may_be_loss && impact == Impact::Crashed(client))
                 <= self.stall_limit
         };
         if is_during_fault {

@@ -11,6 +11,7 @@ use pando_client::Reason;
 use pando_notes::{Kind, Notes};
 
 use super::{Mount, MountError, Setup, config, find_root, repeat_while_away, session_builder};
+use crate::caller::Processes;
 use crate::crash::fail_requests;
 use crate::device::{self, Handshake};
 use crate::facts::{Fact, Facts, time_since_boot};
@@ -37,15 +38,20 @@ pub struct TakeOver {
 }
 
 /// Frees the requests that a dead process has read: the kernel queues them again, or else they fail. Returns the failed
-/// ones, or `None` after a resend.
+/// ones, or `None` if none can fail. `last` is the fact about the last request.
 fn free_requests(connection: &OwnedFd, notes: &Notes, last: u64) -> Option<Vec<u64>> {
-    if device::resend(connection) {
+    let noted = Vec::from_iter(notes.inherited(Kind::Request).iter().map(|found| found.words::<3>()));
+    // A resend has a race that corrupts the memory of kernels without the commit f8fce75fedf7, so none is made in vain.
+    let has_answered_all = noted.is_empty() && !notes.inherited(Kind::Parked).is_empty();
+    if has_answered_all || device::resend(connection) {
         return None;
     }
-    let ids_of = |kind| notes.inherited(kind).iter().map(|found| found.words::<1>()[0]).collect::<BTreeSet<_>>();
-    let lock_waits = ids_of(Kind::LockWait);
-    let ids = ids_of(Kind::Request).into_iter().chain(last.saturating_sub(ID_DISTANCE)..last + ID_DISTANCE);
-    Some(fail_requests(connection, ids.filter(|id| !lock_waits.contains(id))))
+    let lock_waits = BTreeSet::from_iter(notes.inherited(Kind::LockWait).iter().map(|found| found.words::<1>()[0]));
+    let others = noted.iter().filter(|[_, _, is_lookup]| *is_lookup == 0).map(|[id, ..]| *id);
+    // The number of a lookup is odd here, and so equals no id.
+    let begun = BTreeSet::from_iter(others.chain([last]));
+    let ids = noted.iter().map(|[id, ..]| *id).chain(last.saturating_sub(ID_DISTANCE)..last + ID_DISTANCE);
+    Some(fail_requests(connection, ids.filter(|id| !lock_waits.contains(id)), &begun))
 }
 
 impl Mount {
@@ -112,6 +118,7 @@ impl Mount {
         let notes = Notes::inherit(kept.notes).map_err(failed)?;
         let facts = Facts::inherit(&notes).ok_or_else(|| failed(io::ErrorKind::InvalidData.into()))?;
         let last_request = facts.get(Fact::LastRequest);
+        let sessions = Processes::new().sessions();
         // Only a request in the kernel's queue lets its process be killed, so this step does not wait for the cluster.
         let failed_early = free_requests(&kept.device, &notes, last_request);
 
@@ -124,7 +131,7 @@ impl Mount {
         let setup = Setup { mons, source, place: place.to_owned(), options, notes: notes.clone(), disk_cache };
         let client = repeat_while_away(Duration::MAX, || setup.builder().connect()).await?;
         let mut mounted = setup.into_state(client, facts.get(Fact::Top), facts, Duration::MAX).await?;
-        let doubtful_locks = mounted.inherit(accepts_loss).await;
+        let doubtful_locks = mounted.inherit(accepts_loss, sessions).await;
         mounted.aftermath.fails_repeats = fails_repeats;
         let mounted = Arc::new(mounted);
         let init = [Fact::KernelVersion, Fact::Capabilities].map(|fact| mounted.facts.get(fact));

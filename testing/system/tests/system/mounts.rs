@@ -41,7 +41,8 @@ impl World {
         let cache = tempfile::tempdir().unwrap();
         let cache_dir =
             std::env::var("PANDO_TEST_DISK_CACHE").is_ok_and(|it| it == "1").then(|| cache.path().join("cache"));
-        let options = MountOptions { credential: cluster.credential(), cache_dir, ..MountOptions::default() };
+        let helper = Some(crate::pando_program().into());
+        let options = MountOptions { credential: cluster.credential(), cache_dir, helper, ..MountOptions::default() };
         let mut world = Self { cluster, mounts: Vec::new(), _cache: cache };
         for _ in 0..mounts {
             let dir = tempfile::tempdir().unwrap();

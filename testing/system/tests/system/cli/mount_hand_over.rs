@@ -15,6 +15,8 @@ crash() { local old=$(worker); kill -KILL $old; wait_for has_ended $old; wait_fo
 update() { local old=$(worker); pando update-mount a "$@"; has_ended $old; }
 repeat() { (set +x; until [ -e stop ]; do eval "$1"; done) & loops+=" $!"; }
 finish() { touch stop; for loop in $loops; do wait $loop; done; }
+# A loss stops the session of the script, and `later` runs a command in a new one.
+later() { sleep 0.05; setsid -w bash -ec "$1"; }
 has_resend() { printf '6.9\n%s\n' "$(uname -r)" | sort -CV; }
 # The cluster gets no change of the command. A lease lasts only for some seconds, so a busy machine needs further attempts.
 lose() {
@@ -73,8 +75,8 @@ fn r141_a_writer_that_succeeds_has_lost_nothing() {
           rm -f crashed; (head -c -20K tree.tar; wait_for test -e crashed; tail -c 20K tree.tar) | tar x -C a/$round 2>/dev/null &
           sleep 0.$((RANDOM % 9)); crash; touch crashed
           if wait $!; then diff -r source b/$round; echo whole; else echo reported; fi
-          # The next programs begin in a later tick of the kernel's clock. tar may have got its error only from close(2).
-          sleep 0.1; sync a || true
+          # tar may have got its error only from close(2).
+          pando update-mount a --accept-loss; sync a
           cmp source/medium b/synced$round; diff -r --no-dereference a/$round b/$round; rm -rf a/$round; sleep 0.6
         done"#);
 }
@@ -82,16 +84,30 @@ fn r141_a_writer_that_succeeds_has_lost_nothing() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r141_a_loss_reaches_earlier_programs_its_files_the_log_and_the_unmount() {
-    run(r#"start_cluster; start_mount a; echo kept >a/old; touch a/result; exec 7>>a/old
+    run(r#"start_cluster; start_mount a; echo kept >a/old; touch a/result; exec 7>>a/open
         wait_for lose 'echo lost >a/result'; grep 'changes of a file are lost.*result' a.log
         write_new() { echo text >a/new; }
         # An update passes the duty on.
         update; says 'output error' write_new; says 'output error' sh -c '/bin/echo more >&7'; [ $(<a/old) = kept ]
-        says 'output error' mv a/result a/final; says 'output error' sync a; cp a/old a/copy; sync a
-        update --accept-loss; write_new; echo more >&7; exec 7>&-
-        # A job gets one error, although each of its programs begins after the crash or ends before it.
-        wait_for lose 'mktemp -d a/XXXX'; sleep 0.1; setsid -w touch a/other; says 'output error' touch a/done; touch a/done
-        fails sync a; says 'died with unsent changes' pando umount a"#);
+        says 'output error' cp a/old a/copy; says 'output error' later 'sync a'; later 'cp a/old a/copy; sync a'
+        says 'output error' later 'cat a/result'; says 'output error' later 'cat a/open'
+        update --accept-loss; write_new; echo more >&7; exec 7>&-; cat a/result
+        says 'output error' mv a/result a/final; mv a/result a/final
+        wait_for lose 'mktemp -d a/XXXX'; fails later 'sync a'; says 'died with unsent changes' pando umount a"#);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r141_no_script_succeeds_on_lost_files() {
+    run(r#"start_cluster; start_mount a; mkdir a/out; touch a/out/{one,two,three}.o a/other
+        # timeout(1) gives its child a process group of its own.
+        wait_for lose 'for name in one two three; do timeout 9 sh -c "echo code >a/out/$name.o"; done'
+        for _ in 1 2; do says 'output error' timeout 9 touch a/DONE; says 'output error' later 'cat a/out/one.o'; done
+        # The stopped script may clean up, and nothing else.
+        rm a/out/one.o; says 'output error' rm a/other
+        later 'echo new >a/out/two.o; grep new a/out/two.o; touch a/DONE'
+        update; says 'output error' later 'cat a/out/three.o'
+        later 'echo new >a/next; mv a/next a/out/three.o; grep new a/out/{two,three}.o'"#);
 }
 
 #[test]
@@ -147,4 +163,14 @@ fn r140_a_refused_update_leaves_the_mount_as_it_is() {
         update --program copy -o $metrics; rm copy; crash; readlink /proc/$(worker)/exe | grep copy; wait_for total none
         until grep 'has died 5 times' a.log; do kill -USR1 $(worker) || true; sleep 0.1; done
         wait_for says 'not connected' touch a/file; refuses 'cannot hand over'"#);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r141_a_failed_lookup_detaches_no_mount() {
+    run(r#"start_cluster; start_mount a; mkdir -p a/project/scratch; mount -t tmpfs scratch a/project/scratch; sync a
+        # After two faults, the requests under way fail also on a kernel that sends them again.
+        update; stat a; pause_cluster; stat a/project & sleep 1
+        for _ in 1 2; do old=$(worker); kill -USR1 $old; wait_for has_ended $old; wait_for worker; sleep 0.5; done
+        kill -CONT $cluster; wait $! || true; wait_for answers; grep a/project/scratch /proc/self/mountinfo"#);
 }

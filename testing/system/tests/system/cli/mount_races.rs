@@ -135,3 +135,13 @@ fn r112_a_rename_within_a_moved_directory_leaves_no_old_name() {
             assert (a / "running/two/out").read_text() == "new", round'"#;
     run_script(script);
 }
+
+#[test]
+fn r111_a_mount_needs_no_other_program_to_learn_of_a_truncation() {
+    run_script(
+        r#"start_cluster; start_mount b; mkdir a; PATH= $PANDO mount --background / a; touch b/log
+        perl -e 'open A, ">>a/log"; open B, "+<b/log";
+          sub append { flock A, 2; syswrite A, "x" x shift; my $at = sysseek A, 0, 1; flock A, 8; $at }
+          for (1..5) { append 1000; flock B, 2; truncate B, 0; flock B, 8; append(10) == 10 or die }'"#,
+    );
+}
