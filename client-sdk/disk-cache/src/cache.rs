@@ -278,8 +278,8 @@ impl Parts {
         if warned_at.is_none_or(|time| time.elapsed() > WARNING_PAUSE) {
             *warned_at = Some(Instant::now());
             drop(warned_at);
-            let dir = self.location.path.display();
-            tracing::warn!(%dir, %cause, "the disk cache has a fault, so reads go to the cluster: check its disk");
+            let dir = &self.location.path;
+            tracing::warn!(?dir, %cause, "the disk cache has a fault, so reads go to the cluster: check its disk");
         }
     }
 

@@ -21,25 +21,25 @@ const TAG: (&str, &str) = ("CACHEDIR.TAG", "Signature: 8a477f597d28d172789f06886
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// Another user owns the directory.
-    #[error("the cache directory {0} belongs to another user, who could forge contents: name one of your own")]
+    #[error("the cache directory {0:?} belongs to another user, who could forge contents: name one of your own")]
     Foreign(PathBuf),
     /// Other users can write to the directory.
     #[error(
-        "other users can write to the cache directory {0}, and could forge contents: name a new directory, or \
+        "other users can write to the cache directory {0:?}, and could forge contents: name a new directory, or \
          restrict this one with `chmod 700`"
     )]
     Shared(PathBuf),
     /// Other users have access to the cached files.
-    #[error("other users have access to the cache in {0}: remove that directory")]
+    #[error("other users have access to the cache in {0:?}: remove that directory")]
     Exposed(PathBuf),
     /// The directory is on a FUSE mount, which may wait for this cache itself.
-    #[error("the cache directory {0} is on a FUSE mount: name one on a local disk")]
+    #[error("the cache directory {0:?} is on a FUSE mount: name one on a local disk")]
     NotLocal(PathBuf),
     /// A mount would hide the directory.
-    #[error("the cache directory {0} is below the mount point: name one outside of it")]
+    #[error("the cache directory {0:?} is below the mount point: name one outside of it")]
     Hidden(PathBuf),
     /// The path leads to no directory that this user can write to.
-    #[error("cannot use the cache directory {0}: {1}: name a directory on a local disk that you can write to")]
+    #[error("cannot use the cache directory {0:?}: {1}: name a directory on a local disk that you can write to")]
     BadPath(PathBuf, io::Error),
     /// The size is too small.
     #[error("a disk cache of {0} bytes is too small: give at least 16M")]

@@ -14,6 +14,7 @@ use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use rustix::fs::FallocateFlags;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::content::{Chunk, KEY_BYTES, PACK_SLOTS, PackId};
@@ -145,6 +146,9 @@ impl Pack {
             records.extend_from_slice(&self.checksum(&key, data));
             records.extend_from_slice(data);
         }
+        // For a plain append, XFS allocates as much again as the file has, and keeps that for minutes. Where this call
+        // fails, the write does the allocation, or has the same error.
+        let _ = rustix::fs::fallocate(&self.file, FallocateFlags::empty(), end, records.len() as u64);
         self.file.write_all_at(&records, end)?;
         self.file.write_all_at(self.head.as_flattened(), 0)
     }

@@ -3,6 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
+use rustix::process::{Resource, getrlimit};
 
 use crate::content::{Chunk, PackId};
 use crate::directory::{Directory, Location, OpenError, is_damage};
@@ -42,8 +43,9 @@ pub(crate) fn store(
         for group in missing.chunks(APPEND_BYTES.div_ceil(largest)) {
             let bytes: u64 = group.iter().map(|(_, data)| data.len() as u64).sum();
             // The reservation may delete this very pack, so it is one for a new pack.
-            let reserved = cost_of(HEAD_BYTES + bytes + (group.len() * RECORD_HEAD_BYTES) as u64);
-            if !space.reserve(reserved)? {
+            let added = HEAD_BYTES + bytes + (group.len() * RECORD_HEAD_BYTES) as u64;
+            let reserved = cost_of(added);
+            if exceeds_file_limit(&directory, id, added)? || !space.reserve(reserved)? {
                 stored.refused += bytes;
                 continue;
             }
@@ -56,6 +58,13 @@ pub(crate) fn store(
     }
     space.save()?;
     Ok(Stored { used: space.used, is_disk_full: stored.refused > 0 && space.is_limited_by_disk()?, ..stored })
+}
+
+/// Returns true if further bytes would take a pack beyond `ulimit -f`. Linux answers such a write with a signal.
+fn exceeds_file_limit(directory: &Directory, id: PackId, added: u64) -> io::Result<bool> {
+    let Some(limit) = getrlimit(Resource::Fsize).current else { return Ok(false) };
+    let length = Pack::open(directory, id)?.map_or(Ok(0), |pack| pack.length())?;
+    Ok(length + added > limit)
 }
 
 /// Returns the chunks that a pack lacks. Deletes the pack if it is mostly dead, or cannot be read.

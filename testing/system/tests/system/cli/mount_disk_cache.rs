@@ -88,3 +88,13 @@ fn r137_a_directory_that_is_not_fit_is_refused_with_the_cure() {
         refuses 16M cache_dir=new,cache_dir_bytes=1M; [ -z "$(find open foreign a m -mindepth 1)" ]"#,
     );
 }
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r137_a_cache_keeps_its_size_on_xfs_and_survives_a_limit_for_files() {
+    run(r#"start_cluster; head -c 30M /dev/urandom >large; pando put large /large
+        mkdir disk; truncate -s 320M image; mkfs.xfs -q image; mount -o loop image disk
+        remount / cache_dir_bytes=20M; cmp large m/large; pando umount m; sync -f disk
+        [ $(du -sk disk/cache | cut -f1) -le 21000 ]; rm -r disk/cache; wait_for fails total none
+        (ulimit -c 0 -f 8192; remount / cache_dir_bytes=1G); cmp large m/large; pando umount m; fails grep SIGXFSZ m.log"#);
+}
