@@ -1,6 +1,6 @@
 //! Arguments of `pando s3`.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,6 +15,17 @@ pub const DEFAULT_ADDRESS: &str = "127.0.0.1:7280";
 
 pub fn parse_address(text: &str) -> Result<SocketAddr, String> {
     address::parse_listen(text, PORT)
+}
+
+fn parse_domain(text: &str) -> Result<String, String> {
+    let name = text.strip_suffix('.').unwrap_or(text);
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    match name.split('.').all(is_label) && name.parse::<IpAddr>().is_err() {
+        true => Ok(name.to_owned()),
+        false => Err("expected a host name without a scheme, a port or `*`, such as s3.example.com".to_owned()),
+    }
 }
 
 #[derive(Subcommand, Clone, Debug)]
@@ -41,6 +52,9 @@ pub struct S3ServeArgs {
     /// Address for clients.
     #[arg(long, value_name = "HOST[:PORT]", default_value = DEFAULT_ADDRESS, value_parser = parse_address)]
     pub listen: SocketAddr,
+    /// A host name of the gateway. Clients may then name a bucket as BUCKET.NAME too. Repeat it for several names.
+    #[arg(long, value_name = "NAME", value_parser = parse_domain)]
+    pub domain: Vec<String>,
     /// PEM file with a key and its certificates. Clients and metrics then use TLS.
     #[arg(long, value_name = "FILE", value_parser = path::parser())]
     pub http_cert: Option<PathBuf>,

@@ -93,6 +93,7 @@ impl Running {
         let options = Options {
             root: args.dir,
             listen: args.listen,
+            domains: args.domain,
             certificate: args.http_cert,
             keys: args.keys.map_or(Keys::Single(temporary), |dir| Keys::Directory(KeyDirectory(dir))),
             cluster: session.builder_without_credential(),

@@ -18,6 +18,11 @@ const PEM_START: &str = "-----BEGIN ";
 const MAX_NAME_BYTES: usize = 64;
 const MIN_SECRET_BYTES: usize = 16;
 
+/// Returns a path for a message, which has one line.
+pub(crate) fn shown(path: &Path) -> String {
+    pando_proto::shown(path.as_os_str().as_encoded_bytes())
+}
+
 /// The key of an S3 client, and the identity that it has in the cluster. It has no `Debug`, so that no log shows it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
@@ -94,7 +99,7 @@ impl KeyDirectory {
     pub fn read_all(&self) -> Result<BTreeMap<String, Result<Key, String>>, String> {
         let files = fs::read_dir(&self.0).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let files = files
-            .map_err(|error| format!("{}: {error}; `pando s3 key add` makes a directory of keys", self.0.display()))?;
+            .map_err(|error| format!("{}: {error}; `pando s3 key add` makes a directory of keys", shown(&self.0)))?;
         let names = files.iter().filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(SUFFIX)?.to_owned()));
         Ok(names
             .filter(|name| is_name(name))
@@ -106,7 +111,7 @@ impl KeyDirectory {
     pub fn read(&self, name: &str) -> Result<Option<Key>, String> {
         let path = self.path_of(name)?;
         let may_exist = path.try_exists().unwrap_or(true);
-        may_exist.then(|| Key::read(&path).map_err(|cause| format!("{} {cause}", path.display()))).transpose()
+        may_exist.then(|| Key::read(&path).map_err(|cause| format!("{} {cause}", shown(&path)))).transpose()
     }
 
     /// Stores a key with a copy of its credential. The file belongs to the owner of the directory.
@@ -115,9 +120,9 @@ impl KeyDirectory {
         let mut text =
             format!("access_key = {}\nsecret_key = {}\nuser = {}\n", key.access_key, key.secret_key, key.user_text());
         if let Some(file) = &key.credential {
-            let pem = read_secret(file).map_err(|cause| format!("{} {cause}", file.display()))?;
+            let pem = read_secret(file).map_err(|cause| format!("{} {cause}", shown(file)))?;
             let pem = String::from_utf8_lossy(&pem);
-            text += &pem[pem.find(PEM_START).ok_or_else(|| format!("{} is no credential", file.display()))?..];
+            text += &pem[pem.find(PEM_START).ok_or_else(|| format!("{} is no credential", shown(file)))?..];
         }
         let store = || {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.0)?;
@@ -129,14 +134,14 @@ impl KeyDirectory {
             file.persist(&path)?;
             self.sync()
         };
-        store().map_err(|error| format!("{}: {error}", path.display()))
+        store().map_err(|error| format!("{}: {error}", shown(&path)))
     }
 
     /// Removes a key.
     pub fn remove(&self, name: &str) -> Result<(), String> {
         let path = self.path_of(name)?;
         let removed = fs::remove_file(&path).and_then(|()| self.sync());
-        removed.map_err(|error| format!("{}: {error}; `pando s3 key ls` shows the keys", path.display()))
+        removed.map_err(|error| format!("{}: {error}; `pando s3 key ls` shows the keys", shown(&path)))
     }
 
     fn sync(&self) -> io::Result<()> {

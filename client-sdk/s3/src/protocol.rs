@@ -5,6 +5,7 @@ mod checksums;
 mod conditions;
 mod documents;
 mod guard;
+mod hosts;
 mod lists;
 mod multipart;
 mod objects;
@@ -36,6 +37,7 @@ use s3s::{Body, S3Error, S3ErrorCode, S3Result};
 use tokio::time::{Instant, timeout};
 
 use self::documents::Document;
+use self::hosts::Hosts;
 use self::request_body::RequestBody;
 pub(crate) use self::stall::{STALL_LIMIT, Stall};
 use crate::error::{Code, Error, Result};
@@ -105,6 +107,7 @@ fn label_error(response: &mut Response<Body>) -> (u64, String) {
 struct Handlers {
     users: Arc<Users>,
     store: Store,
+    hosts: Hosts,
     documents: Memory,
 }
 
@@ -123,7 +126,9 @@ impl S3Access for Handlers {
         let asked = cx.s3_op().name();
         let operation = calls::OPERATIONS.iter().find(|it| **it == asked).ok_or_else(|| guard::unsupported(asked))?;
         let exchange = cx.extensions_mut().get::<Arc<Exchange>>().cloned().ok_or_else(guard::unsigned)?;
-        exchange.admitted.get_or_init(|| (operation, user));
+        let (_, user) = exchange.admitted.get_or_init(|| (operation, user));
+        self.hosts.check(guard::text(cx.headers(), "host").unwrap_or_default(), user, &self.store).await?;
+        hosts::check_call(operation, cx.uri())?;
         let document = Document::admit(operation, cx.headers(), &self.documents).await?;
         *exchange.document.lock() = document;
         Ok(())
@@ -144,14 +149,15 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    pub fn new(users: Arc<Users>, store: Store, metrics: &Metrics) -> Self {
+    pub fn new(users: Arc<Users>, store: Store, domains: &[String], metrics: &Metrics) -> Self {
         let half_budget = store.memory.free_bytes() / 2;
         let documents = Memory::new(documents::BUDGET_BYTES.max(half_budget));
-        let handlers = Handlers { users, store, documents: documents.clone() };
+        let handlers = Handlers { users, store, hosts: Hosts::new(domains), documents: documents.clone() };
         let mut config = S3Config::default();
         config.xml_max_body_size = documents::MAX_BYTES as usize;
         let mut builder = S3ServiceBuilder::new(handlers.clone());
         builder.set_config(Arc::new(StaticConfigProvider::new(config.into())));
+        builder.set_host(handlers.hosts.clone());
         builder.set_auth(handlers.clone());
         builder.set_access(handlers);
         Self {

@@ -42,6 +42,8 @@ pub struct Options {
     pub root: PathBuf,
     /// The address for clients.
     pub listen: SocketAddr,
+    /// The host names of the gateway. A name below one of them starts with a bucket.
+    pub domains: Vec<String>,
     /// The PEM file for TLS.
     pub certificate: Option<PathBuf>,
     /// The keys of the clients.
@@ -59,6 +61,7 @@ pub struct Gateway {
     port: PublicPort,
     users: Arc<Users>,
     store: Store,
+    domains: Vec<String>,
     metrics: Arc<Metrics>,
     upload_expiry: Duration,
 }
@@ -96,7 +99,7 @@ async fn check_cluster(client: &Client, root: &Path) -> Result<(), Error> {
     let cure = "the buckets need a directory whose path has no symlink: make it with `pando mkdir -p`";
     match client.refusing_symlinks()?.open_dir(root).await {
         Err(error) if matches!(error.errno(), Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => {
-            Err(Error::explained(error.errno(), format!("{}: {cure}", root.display())))
+            Err(Error::explained(error.errno(), format!("{}: {cure}", crate::keys::shown(root))))
         }
         // A key may have rights only further down, and a rank may be away.
         _ => Ok(()),
@@ -121,6 +124,7 @@ impl Gateway {
             port,
             users: users.into(),
             store,
+            domains: options.domains,
             metrics: Metrics::new("s3").into(),
             upload_expiry: options.upload_expiry,
         })
@@ -146,8 +150,8 @@ impl Gateway {
 
     /// Serves until `shutdown`, and then lets the running requests end.
     pub async fn serve(self, shutdown: Shutdown) {
-        let Self { mut port, users, store, metrics, upload_expiry } = self;
-        let service = Arc::new(Service::new(Arc::clone(&users), store.clone(), &metrics));
+        let Self { mut port, users, store, domains, metrics, upload_expiry } = self;
+        let service = Arc::new(Service::new(Arc::clone(&users), store.clone(), &domains, &metrics));
         let mut connections = JoinSet::new();
         let accepting = async {
             while let Some((peer, handshake)) = port.accept().await {

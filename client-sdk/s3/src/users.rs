@@ -102,7 +102,7 @@ impl Users {
     fn reload(&self) -> BTreeSet<String> {
         let keys = match &self.source {
             Keys::Directory(dir) if dir.is_failing() => {
-                return [format!("{} cannot be read now", dir.0.display())].into();
+                return [format!("{} cannot be read now", crate::keys::shown(&dir.0))].into();
             }
             Keys::Directory(dir) => dir.read_all().unwrap_or_else(|problem| [(String::new(), Err(problem))].into()),
             Keys::Single(key) => [("temporary".to_owned(), Ok(key.clone()))].into(),

@@ -1,8 +1,10 @@
 """Objects beside a mount, and together with the other features."""
 
 import os
+import re
 import signal
 import time
+from urllib.parse import quote, unquote_plus
 
 import pytest
 
@@ -162,3 +164,24 @@ def test_one_request_deletes_directories_of_a_mount_with_their_keys(bucket):
     bucket.put("d/e/x")
     bucket.delete_objects(Delete={"Objects": [{"Key": key} for key in ["d/", "d/e/", "d/e/x"]]})
     assert os.listdir(bucket.dir) == []
+
+
+@pytest.mark.parametrize("prefix", ["hour=10%3A00/", "c++/", "a b/"])
+def test_a_client_that_decodes_the_prefix_of_a_listing_gets_its_own(gateway, bucket, prefix):
+    for form in ["", "list-type=2&", "uploads&", "versions&"]:
+        answer = gateway.call("GET", f"/{bucket.name}?{form}encoding-type=url&prefix={quote(prefix, safe='')}")
+        assert unquote_plus(re.search("<Prefix>(.*?)</Prefix>", answer.decode())[1]) == prefix
+
+
+def test_a_copy_keeps_holes_and_gets_no_privileges(bucket):
+    with open(bucket.dir / "program", "wb") as file:
+        file.seek(20 * MIB)
+        file.write(b"middle")
+        file.truncate(50 * MIB)
+    os.chown(bucket.dir / "program", 7, 8)
+    os.chmod(bucket.dir / "program", 0o6755)
+    bucket.copy_object(Key="copy", CopySource=f"{bucket.name}/program")
+    found = (bucket.dir / "copy").stat()
+    assert (found.st_mode & 0o6000, found.st_size) == (0, 50 * MIB)
+    assert found.st_blocks * 512 < 5 * MIB
+    assert bucket.get("copy") == bucket.get("program")

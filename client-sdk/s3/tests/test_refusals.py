@@ -167,3 +167,21 @@ def test_a_key_keeps_its_secret_and_bad_files_name_their_cure(tmp_path):
     for words, cure in [("serve /", "chmod 600"), ("key add ../x", "letters"), ("key rm other", "key ls")]:
         with pytest.raises(AssertionError, match=cure):
             run(PANDO, "s3", *words.split(), keys)
+
+
+def test_a_bucket_in_the_host_name_is_served_or_refused(cluster, gateway, bucket):
+    other = bucket.name + "-other"
+    gateway.client().create_bucket(Bucket=other)
+    bucket.put("index.html")
+    named = cluster.serve("named", "--domain=s3.test")
+    host = {"host": f"{bucket.name}.s3.test:7280"}
+    for method, path in [("GET", "/?list-type=2"), ("GET", "/"), ("PUT", f"/{other}/key"), ("PUT", "/x.lock")]:
+        assert gateway.call(method, path, headers=host) == "InvalidRequest"
+    assert gateway.call("GET", "/?list-type=2", headers={"host": "missing.s3.test"}) == "InvalidRequest"
+    assert b"index.html" in gateway.call("GET", f"/{bucket.name}", headers={"host": "gateway.s3.test"})
+    assert b"index.html" in named.call("GET", "/?list-type=2", headers=host)
+    assert b"index.html" in named.call("GET", f"/{bucket.name}", headers={"host": "s3.test"})
+    assert named.call("PUT", f"/{other}/key", headers=host) == b""
+    assert named.call("GET", "/", headers={"host": "missing.s3.test"}) == "NoSuchBucket"
+    assert bucket.listed() == [f"{other}/key", "index.html"]
+    cluster.kill("named")

@@ -39,6 +39,9 @@ spec:
             - {{ $s3.root | default "/buckets" | quote }}
             - {{ print "--mons=" (include "pando.mons" .) | quote }}
             - --keys=/keys
+            {{- range $s3.domains }}
+            - {{ print "--domain=" . | quote }}
+            {{- end }}
             - --listen=0.0.0.0:7280
             - --http=0.0.0.0:7281
             {{- if $s3.tls }}

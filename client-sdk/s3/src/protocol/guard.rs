@@ -48,6 +48,11 @@ pub(super) fn parameters(uri: &Uri) -> impl Iterator<Item = (Cow<'_, str>, Cow<'
     form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
 }
 
+/// Returns true for a parameter that belongs to a signature, or stands for a header.
+pub(super) fn is_amz(name: &str) -> bool {
+    name.to_ascii_lowercase().starts_with(AMZ_PREFIX)
+}
+
 pub(super) fn check(head: &Parts) -> Result<()> {
     let query = Vec::from_iter(parameters(&head.uri).take(MAX_PARAMETERS + 1));
     let is_repeated = |at: usize| query[..at].iter().any(|(earlier, _)| *earlier == query[at].0);
@@ -66,8 +71,7 @@ pub(super) fn check(head: &Parts) -> Result<()> {
         // A presigned URL can carry headers as parameters.
         let as_header = name.to_ascii_lowercase();
         check_supported(&as_header, value)?;
-        let is_known =
-            PARAMETERS_OF_CHANGES.contains(&&**name) || as_header.starts_with(AMZ_PREFIX) && as_header != COPY_SOURCE;
+        let is_known = PARAMETERS_OF_CHANGES.contains(&&**name) || is_amz(name) && as_header != COPY_SOURCE;
         if is_change && !is_known || name == "versionId" && value != "null" {
             return Err(unsupported(name));
         }

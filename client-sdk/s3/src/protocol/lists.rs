@@ -103,6 +103,12 @@ impl Encoding {
         Some(if self.is_url { utf8_percent_encode(key, ESCAPED).to_string() } else { key.to_owned() })
     }
 
+    /// Encodes only the characters that a decoder changes. The Java SDKs decode the prefix of `ListObjects`, and send it
+    /// back for the next page. Other clients show it as it is.
+    fn key_decoded_by_some(self, key: &str) -> Option<String> {
+        Some(if self.is_url { key.replace('%', "%25").replace('+', "%2B") } else { key.to_owned() })
+    }
+
     fn unless_empty(self, key: &str) -> Option<String> {
         self.key(key).filter(|key| !key.is_empty())
     }
@@ -155,8 +161,7 @@ pub(super) async fn list_objects(call: &mut Call, input: ListObjectsInput) -> Re
     let query = Query { prefix: text(&input.prefix), delimiter: text(&input.delimiter), after: text(&input.marker) };
     let page = Page::read(call, &input.bucket, &query, input.max_keys, encoding).await?;
     Ok(ListObjectsOutput {
-        // In this form, clients do not decode the prefix.
-        prefix: Some(query.prefix.to_owned()),
+        prefix: encoding.key_decoded_by_some(query.prefix),
         delimiter: encoding.unless_empty(query.delimiter),
         marker: encoding.key(query.after),
         next_marker: encoding.unless_empty(&page.next),

@@ -154,12 +154,13 @@ pub(super) fn announced_algorithm(call: &Call) -> Result<Option<Algorithm>> {
 
 /// Appends a content to a draft, and shows each piece to `inspect`.
 pub(super) async fn append(content: Content, draft: &mut Draft, inspect: &mut (dyn FnMut(&[u8]) + Send)) -> Result<()> {
+    let has_holes = content.may_have_holes();
     let mut pieces = content.pieces(WRITE_PIECE_BYTES);
     while let Some(piece) = pieces.try_next().await? {
         inspect(&piece);
-        draft.append(piece).await?;
+        if has_holes { draft.append_with_holes(piece).await? } else { draft.append(piece).await? }
     }
-    Ok(())
+    if has_holes { draft.end_holes().await } else { Ok(()) }
 }
 
 /// Copies a content to an empty draft. Adds its checksum to the headers.

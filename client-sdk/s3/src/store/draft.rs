@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use pando_client::copy::{DataSink as _, without_zeros};
 use pando_client::{Client, Errno, File, Metadata, PutOptions};
 use pando_proto::MAX_INLINE_BYTES;
 use tokio::task::JoinSet;
@@ -64,6 +65,29 @@ impl Draft {
             Some(file) => _ = self.writes.spawn(async move { file.write_bytes_at(offset, data).await }),
         }
         self.await_writes(PARALLEL_WRITES - 1).await
+    }
+
+    /// Adds bytes of a file with holes, and leaves out their long runs of zeros. [`end_holes`](Self::end_holes) follows the last.
+    pub async fn append_with_holes(&mut self, data: Bytes) -> Result<()> {
+        if self.file.is_none() {
+            return self.append(data).await;
+        }
+        let start = self.length;
+        for range in without_zeros(&data) {
+            self.length = start + range.start as u64;
+            self.append(data.slice(range)).await?;
+        }
+        self.length = start + data.len() as u64;
+        Ok(())
+    }
+
+    /// Gives the file its size, because it may end with a hole.
+    pub async fn end_holes(&mut self) -> Result<()> {
+        self.await_writes(0).await?;
+        match &self.file {
+            Some(file) => file.extend(self.length).await,
+            None => Ok(()),
+        }
     }
 
     /// Waits until at most so many writes are left.

@@ -39,6 +39,13 @@ pub(crate) enum Content {
     Open(Arc<OpenRange>),
 }
 
+impl Content {
+    /// Returns true for a part of a sparse file.
+    pub fn may_have_holes(&self) -> bool {
+        matches!(self, Self::Open(open) if open.opened.hole_bytes > 0)
+    }
+}
+
 /// A range of an open file.
 pub(crate) struct OpenRange {
     file: File,
