@@ -7,7 +7,7 @@ mod list;
 
 use std::path::Path;
 
-use pando_client::{Client, CloneLifetime, CloneOptions, Errno, Metadata};
+use pando_client::{Client, CloneLifetime, CloneOptions, Errno};
 use pando_cluster_map::Feature;
 use rustix::process::{getegid, geteuid, getgroups};
 
@@ -28,9 +28,10 @@ pub async fn run(session: &Session, client: &Client, args: &CloneArgs) -> Result
         subtrees::make_room_for(session, client, from).await?;
         let options = CloneOptions::default().lifetime(lifetime);
         if args.own {
-            let (top, was_refused) = clone_as_own(session, client, from, to, options).await?;
-            if was_refused {
-                let owner = top.uid();
+            let clone = async |maker: &Client| maker.clone_tree_with(from, to, options.as_own(true)).await;
+            let made = as_own_user(session, client, clone).await?;
+            if made.was_refused {
+                let owner = made.value.uid();
                 let uid = geteuid().as_raw();
                 eprintln!("pando: warning: the clone belongs to user {owner}, because user {uid} may not make it");
             }
@@ -55,24 +56,29 @@ pub async fn run(session: &Session, client: &Client, args: &CloneArgs) -> Result
     session.confirm(object_with(clone, []))
 }
 
-/// Makes a clone for the user that the command line names, or else for the one who runs the command. Also returns
-/// true if that user was refused, so that the clone belongs to another one.
-pub async fn clone_as_own(
+/// The result of [`as_own_user`].
+pub struct Made<T> {
+    pub value: T,
+    pub maker: Client,
+    /// The user who runs the command was refused, so the maker is another one.
+    pub was_refused: bool,
+}
+
+/// Makes a clone for the user that the command line names, or else for the one who runs the command.
+pub async fn as_own_user<T>(
     session: &Session,
     client: &Client,
-    from: &Path,
-    to: &Path,
-    options: CloneOptions,
-) -> pando_client::Result<(Metadata, bool)> {
-    let options = options.as_own(true);
+    make: impl AsyncFn(&Client) -> pando_client::Result<T>,
+) -> pando_client::Result<Made<T>> {
     let tries_own_user = !session.names_user && !geteuid().is_root();
     if tries_own_user {
         let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw());
-        match client.as_user(geteuid().as_raw(), getegid().as_raw(), groups).clone_tree_with(from, to, options).await {
+        let maker = client.as_user(geteuid().as_raw(), getegid().as_raw(), groups);
+        match make(&maker).await {
             // Commands act as root, so this line has worked in earlier releases.
             Err(error) if matches!(error.errno(), Errno::EACCES | Errno::EPERM) => {}
-            outcome => return Ok((outcome?, false)),
+            outcome => return Ok(Made { value: outcome?, maker, was_refused: false }),
         }
     }
-    Ok((client.clone_tree_with(from, to, options).await?, tries_own_user))
+    Ok(Made { value: make(client).await?, maker: client.clone(), was_refused: tries_own_user })
 }

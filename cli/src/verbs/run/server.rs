@@ -1,21 +1,21 @@
 //! The process that makes the clone of a job, and serves its mount.
 
-use std::cell::OnceCell;
 use std::io::{self, Write as _};
-use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use pando_client::{Client, CloneEnd, Errno};
+use pando_cluster_map::Feature;
 use pando_fuse::{Mount, MountOptions};
 use pando_grammar::duration;
-use rustix::process::{Pid, PidfdFlags, Signal, getegid, geteuid, pidfd_open, pidfd_send_signal};
+use rustix::process::{getegid, geteuid};
 use tokio::sync::mpsc;
 
-use super::SUCCEEDED;
 use super::namespaces::{self, Users};
+use super::processes::{self, JobProcesses, MountNamespace};
 use super::workspace::{self, Workspace};
+use super::{CHANGES, STARTED, SUCCEEDED};
 use crate::args::{MountArgs, RunArgs};
 use crate::failure::Failure;
 use crate::interrupts::Interrupts;
@@ -29,6 +29,8 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(15);
 const SLOW_TIME: Duration = Duration::from_secs(30);
 /// git looks at each inode of its tree. In a smaller cache, those of 100,000 files would leave the build no room.
 const CACHE_OPTION: &str = "cache_bytes=512M";
+/// The longest time for which a finished job waits to learn whether its base has hard links.
+const LINK_COUNT_WAIT: Duration = Duration::from_secs(5);
 /// The time for which a result stays that could not be promoted, unless `--keep-on-failure` names one.
 const UNPROMOTED_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
@@ -41,6 +43,9 @@ enum Ending {
 }
 
 pub fn run(session: &Session, args: &RunArgs, at: &Path) -> Result<(), Failure> {
+    if let Some(option) = args.options.iter().find(|option| option.trim().starts_with("subdir=")) {
+        return Err(Failure::Usage(format!("a job has no option `{option}`: name that directory as the base")));
+    }
     let mut options =
         MountArgs::parse_options([&[CACHE_OPTION.to_owned()], &args.options[..]].concat()).map_err(Failure::Usage)?;
     options.credential = options.credential.or_else(|| session.credential.clone());
@@ -49,15 +54,20 @@ pub fn run(session: &Session, args: &RunArgs, at: &Path) -> Result<(), Failure> 
     // Only the job sees the mount, and it may change its user.
     options.allow_other = true;
     let _ = rustix::process::setsid();
+    mount::outlive_file_size_limit();
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     std::env::set_current_dir("/").map_err(|error| Failure::local("/", &error))?;
-    let users = namespaces::create(at)?;
+    let local = |error| Failure::local("/proc/self", &error);
+    let outside = MountNamespace::of("self").map_err(local)?;
+    let (users, temporary) = namespaces::create(at)?;
+    let processes = JobProcesses::new(&outside, processes::parent_id(), processes::own_id().map_err(local)?);
+    let processes = processes.map_err(local)?;
     // The cluster removes the clone as the user of `--uid`, so the program has to act as that user.
     let users = if session.ids().0 == 0 { users } else { Users::OnlyOwn };
     crate::run(async {
         // A CI system may signal all processes of a job. The program needs its files until it has ended.
         let _ignored = Interrupts::watch()?;
-        session.with_client(serve, Job { args, at, users, options }).await
+        session.with_client(serve, Job { args, at, users, options, processes, temporary: temporary.path() }).await
     })
 }
 
@@ -76,11 +86,15 @@ struct Job<'a> {
     at: &'a Path,
     users: Users,
     options: MountOptions,
+    processes: JobProcesses,
+    /// The local directory for the job's servers.
+    temporary: &'a Path,
 }
 
 async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(), Failure> {
-    let path = workspace::path_of_clone(job.args, client.id().0)?;
-    let Workspace { top, has_one_owner, since } = workspace::make(session, client, job.args, job.users, &path).await?;
+    let Workspace { path, source, top, has_one_owner, since } =
+        workspace::make(session, client, job.args, job.users).await?;
+    job.options.inherits_numbers = client.map().supports(Feature::InheritedNumbers);
     if has_one_owner {
         for (ids, local, owner) in [
             (&mut job.options.uids, geteuid().as_raw(), top.uid()),
@@ -90,13 +104,14 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
         }
     }
     let patient = client.with_deadline(job.args.max_outage);
+    let mut links = tokio::spawn(warn_of_links(client.clone(), source));
     let (ending, served) = match mount::start(&session.mons(), &path, job.at, &job.options).await {
         Ok(mut mount) => {
-            let program = Program::default();
+            let changes = mount.change_counter();
             let ending = tokio::select! {
-                ending = follow_front(&path, &program) => ending,
+                ending = follow_front(&job, &path, changes) => ending,
                 failure = watch(&patient, job.args, (&path, top.ino()), &mut mount) => {
-                    program.kill();
+                    kill_processes(&job).await;
                     return Err(failure);
                 }
             };
@@ -104,6 +119,12 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
         }
         Err(failure) => (Ending::NotStarted, Err(failure)),
     };
+    // A promotion gives the number for the new base.
+    let promotes = since.is_some() && ending == Ending::Succeeded;
+    if ending != Ending::NotStarted && !promotes {
+        let _ = tokio::time::timeout(LINK_COUNT_WAIT, &mut links).await;
+    }
+    links.abort();
     // The call fails if the removal has begun. So its success shows that the program has seen a whole tree.
     let mut kept_for = job.args.keep_on_failure.filter(|_| ending == Ending::Failed);
     let mut outcome = served;
@@ -195,40 +216,44 @@ async fn watch(client: &Client, args: &RunArgs, clone: (&Path, u64), mount: &mut
     }
 }
 
-/// The descriptor of the program, once it runs. Another process may get its number later, but not this.
-#[derive(Default)]
-struct Program(OnceCell<Option<OwnedFd>>);
-
-impl Program {
-    fn kill(&self) {
-        if let Some(Some(program)) = self.0.get() {
-            let _ = pidfd_send_signal(program, Signal::KILL);
-        }
+/// Says that the hard links of the source are separate files in the job, as soon as the index of the source shows some.
+async fn warn_of_links(client: Client, source: std::path::PathBuf) {
+    if let Ok(count @ 1..) = client.count_hard_links(source).await {
+        workspace::warn_of_links(count, "in this job");
     }
 }
 
-/// Tells the front that the tree is there, and waits for the end of the program.
-async fn follow_front(clone: &Path, program: &Program) -> Ending {
-    let announce = || {
-        let process = std::fs::read_link("/proc/self")?;
-        io::stdout()
-            .write_all(&[process.as_os_str().as_bytes(), b"\0", clone.as_os_str().as_bytes(), b"\0"].concat())?;
-        io::stdout().flush()
-    };
-    if announce().is_err() {
+/// Kills the processes of the job. The mount goes on meanwhile, because they write their last pages when they exit.
+async fn kill_processes(job: &Job<'_>) {
+    let processes = job.processes.clone();
+    let _ = tokio::task::spawn_blocking(move || processes.kill()).await;
+}
+
+fn send_words(words: &[&[u8]]) -> io::Result<()> {
+    for word in words {
+        io::stdout().write_all(&[word, &b"\0"[..]].concat())?;
+    }
+    io::stdout().flush()
+}
+
+/// Tells the front that the tree is there, and answers it until the job has ended.
+async fn follow_front(job: &Job<'_>, clone: &Path, changes: impl Fn() -> u64) -> Ending {
+    let [clone, temporary] = [clone, job.temporary].map(|path| path.as_os_str().as_bytes());
+    if processes::own_id().and_then(|id| send_words(&[id.as_bytes(), clone, temporary])).is_err() {
         return Ending::NotStarted;
     }
     let (sender, mut lines) = mpsc::unbounded_channel();
     std::thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
-    let Some(pid) = lines.recv().await else { return Ending::NotStarted };
-    let open = |pid| pidfd_open(pid, PidfdFlags::empty()).ok();
-    program.0.get_or_init(|| pid.parse().ok().and_then(Pid::from_raw).and_then(open));
-    match lines.recv().await {
-        Some(line) if line == SUCCEEDED => Ending::Succeeded,
-        Some(_) => Ending::Failed,
-        None => {
-            program.kill();
-            Ending::Failed
+    let mut ending = Ending::NotStarted;
+    while let Some(line) = lines.recv().await {
+        match line.as_str() {
+            STARTED => ending = Ending::Failed,
+            CHANGES => drop(send_words(&[changes().to_string().as_bytes()])),
+            SUCCEEDED => return Ending::Succeeded,
+            _ => return Ending::Failed,
         }
     }
+    // The front may have been killed between the start of the program and its message about that.
+    kill_processes(job).await;
+    ending
 }

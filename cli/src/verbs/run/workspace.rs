@@ -1,16 +1,15 @@
-//! The clone of a job: its place, its source, and its promotion.
+//! The clone of a job: its source, its owner, and its promotion.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use pando_client::{
-    Client, CloneLifetime, CloneOptions, Difference, DifferenceKind, Errno, FileKind, Metadata, Snapshot,
-};
+use pando_client::{Client, CloneLifetime, CloneOptions, Errno, Metadata, Snapshot};
+use pando_cluster_map::snapshots::FREE_SNAPSHOTS;
 use pando_proto::rights::Squash;
-use pando_proto::snapshots::DIRECTORY;
+use tokio::time::Instant;
 
 use super::namespaces::Users;
+use super::place::{MAX_NAMES, Place};
 use crate::args::RunArgs;
 use crate::failure::Failure;
 use crate::output::text_of;
@@ -18,12 +17,14 @@ use crate::session::Session;
 use crate::subtrees;
 use crate::verbs::clone;
 
-/// The bytes of the base's name that the name of the clone has.
-const MAX_NAME_PART: usize = 200;
-/// The permissions that the removal of a directory's entries needs.
-const EMPTYING: u32 = 0o7;
+/// The longest wait for the cluster to forget removed snapshots, and the pause between two attempts.
+const SNAPSHOT_ROOM_WAIT: Duration = Duration::from_secs(300);
+const SNAPSHOT_ROOM_INTERVAL: Duration = Duration::from_secs(2);
 
 pub struct Workspace {
+    pub path: PathBuf,
+    /// The directory in a snapshot that was cloned.
+    pub source: PathBuf,
     /// The top directory of the clone.
     pub top: Metadata,
     /// All in the clone belongs to the owner of `top`.
@@ -32,18 +33,27 @@ pub struct Workspace {
     pub since: Option<Snapshot>,
 }
 
-/// Returns the path of the clone. It lies beside the base, or beside the directory that has the snapshot.
-pub fn path_of_clone(args: &RunArgs, session: u64) -> Result<PathBuf, Failure> {
-    let base = Path::new("/").join(&args.base);
-    let living: PathBuf = base.components().take_while(|part| part.as_os_str() != DIRECTORY).collect();
-    let parent = args.parent.as_deref().map(|dir| Path::new("/").join(dir));
-    let parent = parent.or(living.file_name().and(living.parent()).map(Path::to_owned));
-    let Some(parent) = parent.filter(|parent| living != base || !parent.starts_with(&base)) else {
-        return Err(Failure::Usage("the clone needs a place outside of the base: name a directory with --in".into()));
-    };
-    let name = living.file_name().map_or(&b"root"[..], |name| name.as_bytes());
-    let name = [&name[..name.len().min(MAX_NAME_PART)], format!(".run-{session}").as_bytes()].concat();
-    Ok(parent.join(OsString::from_vec(name)))
+/// Repeats a call while it fails at a limit for the number of snapshots. Those of earlier jobs count for some minutes, so
+/// a burst of jobs can reach a small limit.
+async fn with_snapshot_room<T>(
+    args: &RunArgs,
+    call: impl AsyncFn() -> pando_client::Result<T>,
+) -> pando_client::Result<T> {
+    let mut deadline = None;
+    loop {
+        let error = match call().await {
+            Err(error) if error.message().contains(FREE_SNAPSHOTS) => error,
+            outcome => return outcome,
+        };
+        let deadline = *deadline.get_or_insert_with(|| {
+            pando_rpc::complain!("pando: warning: the job waits, because {}", error.message());
+            Instant::now() + SNAPSHOT_ROOM_WAIT.min(args.max_outage)
+        });
+        if Instant::now() >= deadline {
+            return Err(error);
+        }
+        tokio::time::sleep(SNAPSHOT_ROOM_INTERVAL).await;
+    }
 }
 
 /// Returns the path of the source in a snapshot, and that snapshot if a promotion needs it.
@@ -64,80 +74,72 @@ async fn source_of(session: &Session, client: &Client, args: &RunArgs) -> Result
     }
     subtrees::make_room_for(session, client, base).await?;
     if args.promote {
-        let since = client.snapshot_for_promotion(base).await?;
+        let since = with_snapshot_room(args, async || client.snapshot_for_promotion(base).await).await?;
         return Ok((since.path_in(base), Some(since)));
     }
     let cure = "or name a snapshot as the base: DIR/.snapshots/NAME";
     let explained = |error| Failure::from(error).hint(Errno::EROFS, cure).hint(Errno::EPERM, cure);
-    Ok((client.present_snapshot(base).await.map_err(explained)?.path_in(base), None))
+    let present = with_snapshot_room(args, async || client.present_snapshot(base).await).await;
+    Ok((present.map_err(explained)?.path_in(base), None))
 }
 
 /// Makes the clone. It ends with the session.
-pub async fn make(
-    session: &Session,
-    client: &Client,
-    args: &RunArgs,
-    users: Users,
-    to: &Path,
-) -> Result<Workspace, Failure> {
+pub async fn make(session: &Session, client: &Client, args: &RunArgs, users: Users) -> Result<Workspace, Failure> {
+    let place = Place::of(args, client.id().0)?;
     if let Some(parent) = &args.parent {
         let found = client.metadata(parent).await;
         found.map_err(|error| Failure::from(error).hint(Errno::ENOENT, "--in names a directory in the cluster"))?;
     }
-    let (from, since) = source_of(session, client, args).await?;
+    let (source, since) = source_of(session, client, args).await?;
     let lifetime = CloneLifetime::AfterSession(args.keep_on_failure.unwrap_or_default());
     let options = CloneOptions::default().lifetime(Some(lifetime));
+
+    // The clone is an exact one if this user may make that. Otherwise the user takes it over.
     let exact = match users {
-        Users::All => Some(client.clone_tree_with(&from, to, options).await),
+        Users::All => Some(clone_at(client, &source, &place, options).await),
         Users::OnlyOwn => None,
     };
     let exact = exact.filter(|cloned| !cloned.as_ref().is_err_and(|error| error.errno() == Errno::EPERM));
-    // A credential may limit root too.
-    let is_exact = exact.is_some() && session.credential.is_none();
-    let has_one_owner = exact.is_none() || client.mon().is_some_and(|mon| matches!(mon.squash(), Squash::All(_)));
+    let takes_ownership = exact.is_none();
     let cloned = match exact {
-        Some(cloned) => cloned,
-        None => clone::clone_as_own(session, client, &from, to, options).await.map(|(top, _)| top),
+        Some(cloned) => cloned.map(|cloned| (cloned, client.clone())),
+        None => {
+            let clone = async |maker: &Client| clone_at(maker, &source, &place, options.as_own(true)).await;
+            clone::as_own_user(session, client, clone).await.map(|made| (made.value, made.maker))
+        }
     };
     let cure = "--in names another directory for the clone";
-    let top = cloned.map_err(|error| Failure::from(error).hint(Errno::EACCES, cure).hint(Errno::EROFS, cure))?;
-    if let Some(since) = since.as_ref().filter(|_| !is_exact) {
-        let checked = check_whole(client, &args.base, since, to).await;
-        if checked.is_err() {
-            // Without this call, the clone would stay as that of a failed job.
-            let _ = client.release_clone(to, std::time::Duration::ZERO).await;
-        }
-        checked?;
+    let ((path, top), maker) =
+        cloned.map_err(|error| Failure::from(error).hint(Errno::EACCES, cure).hint(Errno::EROFS, cure))?;
+
+    if let Some(since) = &since
+        && let Err(error) = client.check_promotion(&args.base, since, &maker, takes_ownership).await
+    {
+        // Without this call, the clone would stay as that of a failed job.
+        let _ = client.release_clone(&path, Duration::ZERO).await;
+        return Err(error.into());
     }
-    Ok(Workspace { top, has_one_owner, since })
+    let has_one_owner = takes_ownership || client.mon().is_some_and(|mon| matches!(mon.squash(), Squash::All(_)));
+    Ok(Workspace { path, source, top, has_one_owner, since })
 }
 
-/// Checks that a promotion of the unchanged clone would lose nothing of the base, and leave nothing behind.
-async fn check_whole(client: &Client, base: &Path, since: &Snapshot, clone: &Path) -> Result<(), Failure> {
-    let top = client.metadata(clone).await?;
-    let owner = top.uid();
-    let before = client.metadata(base).await?;
-    // Root loses no access to a base that somebody else gets. Neither does a group with the permissions of all others.
-    let group_matters = before.gid() != 0 && before.mode() >> 3 & !before.mode() & 0o7 != 0;
-    if ![0, owner].contains(&before.uid()) || group_matters && before.gid() != top.gid() {
-        let text = format!("the promotion would give all of the base to {owner}:{}", top.gid());
-        let cure = format!("add `--uid {} --gid {}`, with a credential that allows these", before.uid(), before.gid());
-        return Err(Failure::Local(format!("{text}: {cure}")));
+/// Makes the clone under a free name. Returns its path and its top directory.
+async fn clone_at(
+    maker: &Client,
+    source: &Path,
+    place: &Place,
+    options: CloneOptions,
+) -> pando_client::Result<(PathBuf, Metadata)> {
+    let dir = place.directory(maker).await?;
+    let mut number = 0;
+    loop {
+        let path = dir.join(place.name(number));
+        number += 1;
+        match maker.clone_tree_with(source, &path, options).await {
+            Err(error) if error.errno() == Errno::EEXIST && number < MAX_NAMES => {}
+            cloned => return Ok((path, cloned?)),
+        }
     }
-    // Without an index, the walk copies all entries. It gives the same result.
-    let _ = client.index_snapshot(base, &format!("@{}", since.number)).await;
-    for Difference { path, kind, file_kind, .. } in client.diff_readable(since.path_in(base), clone).await?.0 {
-        let in_base = base.join(&path);
-        let fault = match kind {
-            DifferenceKind::Removed => "would lose",
-            _ if file_kind != FileKind::Directory || client.metadata(&in_base).await?.uid() == owner => continue,
-            _ if client.access(&in_base, EMPTYING).await.is_ok() => continue,
-            _ => "would keep an old copy of",
-        };
-        let text = format!("the base {fault} {}, for which this user lacks permissions", text_of(&path));
-        return Err(Failure::Local(format!("{text}: promote as root, or change its owner or its mode")));
-    }
-    Ok(())
 }
 
 /// Puts the clone in the place of the base.
@@ -149,29 +151,16 @@ pub async fn promote(
     since: &Snapshot,
 ) -> Result<(), Failure> {
     subtrees::make_room_for(session, client, clone).await?;
-    let promoted = client.promote(clone, &args.base, since).await;
-    promoted.map_err(|error| Failure::from(error).hint(Errno::ECANCELED, "nothing was promoted: run the job again"))
+    let promoted = with_snapshot_room(args, async || client.promote_with_report(clone, &args.base, since).await).await;
+    let promoted = promoted
+        .map_err(|error| Failure::from(error).hint(Errno::ECANCELED, "nothing was promoted: run the job again"))?;
+    if promoted.split_links > 0 {
+        warn_of_links(promoted.split_links, "in the new base");
+    }
+    Ok(())
 }
 
-#[cfg(test)]
-mod tests {
-    use clap::Parser as _;
-
-    use super::*;
-    use crate::args::{Args, Command};
-
-    #[test]
-    fn the_clone_lies_outside_of_its_base() {
-        let place = |words: &[&str]| {
-            let line = Args::parse_from([&["pando", "run", "--at", "/src"], words, &["--", "true"]].concat());
-            let Some(Command::Run(args)) = line.command else { panic!("no job") };
-            path_of_clone(&args, 7).map(|path| text_of(&path)).unwrap_or_default()
-        };
-        assert_eq!(place(&["ci/base/"]), "/ci/base.run-7");
-        assert_eq!(place(&["/ci/base/.snapshots/v1/sub"]), "/ci/base.run-7");
-        assert_eq!(place(&["/.snapshots/v1", "--in", "/jobs"]), "/jobs/root.run-7");
-        for refused in [&["/"][..], &["/ci/base/.."], &["/ci/base", "--in", "ci/base/jobs"]] {
-            assert_eq!(place(refused), "", "{refused:?}");
-        }
-    }
+pub fn warn_of_links(count: u64, place: &str) {
+    let effect = "a write to one name does not reach the others, and each has the link count 1";
+    pando_rpc::complain!("pando: warning: {count} hard links are separate files {place}: {effect}");
 }

@@ -167,6 +167,17 @@ static void copy(const char *from, const char *to) {
   CHECK(copied == 0 && close(target) == 0);
 }
 
+// map_all: maps and closes each file whose path is a line of the input, as a linker does. Prints their number.
+static void map_all(void) {
+  char path[4096];
+  int count = 0;
+  for (; scanf("%4095s", path) == 1; count++) {
+    int file = open(path, O_RDONLY);
+    CHECK(file >= 0 && mmap(0, 1, PROT_READ, MAP_PRIVATE, file, 0) != MAP_FAILED && close(file) == 0);
+  }
+  printf("%d\n", count);
+}
+
 int main(int count, char **words) {
   if (count == 3 && !strcmp(words[1], "mapping")) mapping(words[2]);
   else if (count == 3 && !strcmp(words[1], "dirty")) dirty(words[2]);
@@ -180,6 +191,7 @@ int main(int count, char **words) {
   else if (count == 5 && !strcmp(words[1], "unnamed")) unnamed(words[2], words[3], atoi(words[4]));
   else if (count == 4 && !strcmp(words[1], "copy")) copy(words[2], words[3]);
   else if (count == 3 && !strcmp(words[1], "setuid")) return fchmod(atoi(words[2]), 04755) != 0;
+  else if (count == 2 && !strcmp(words[1], "map_all")) map_all();
   else return 2;
   return 0;
 }

@@ -9,10 +9,12 @@ job() { pando run /ci/base --at src "$@"; }
 exits() { local code=0; "${@:2}" || code=$?; [ $code = "$1" ]; }
 has_no_clones() { [ -z "$(pando --json clone --list)" ]; }
 is_gone() { [[ ! -e /proc/$1 || $(ps -o state= -p "$1") = Z ]]; }
+# Distributions let everybody open this device. The copy exists only in the namespace of the script.
+admit_users() { cp "$PANDO" pando; mknod -m 666 /run/fuse c 10 229; mount --bind /run/fuse /dev/fuse; }
 here=$PWD; export here
 "#;
 
-fn run(script: &str) {
+pub fn run(script: &str) {
     run_script(&format!("{HELPERS}{script}"));
 }
 
@@ -23,6 +25,7 @@ fn r128_a_job_has_its_own_tree_and_the_ending_of_its_program() {
         [ "$(pando cat /ci/base/file)" = base ]; [ -z "$(ls src)" ]
         exits 7 job -- sh -c 'exit 7'; exits 143 job -- sh -c 'kill $$'
         exits 127 job -- ./missing; exits 126 job -- ./file
+        echo 'exit $1' >script; chmod +x script; exits 4 job -- $here/script 4
         # The jobs wait for each other, so all have the same path at one time.
         for n in 1 2 3; do
           job -- sh -ec "echo $n >file; touch $here/at$n; until cat $here/at1 $here/at2 $here/at3; do sleep 0.1; done; grep $n file" &
@@ -75,6 +78,7 @@ fn r128_a_clone_is_listed_and_kept_for_its_time() {
         pando clone /ci/base /lasting; pando clone --keep 1h /ci/base /timed; pando clone --keep 1h /ci/base /saved
         pando --json clone --list $kept | grep '"own_bytes":6' | grep '"ends_ns":[0-9]'
         pando clone --list | grep '^/lasting  */ci/base .*never'
+        pando mkdir $'/a\nb'; pando clone $'/a\nb' /odd; pando --json clone --list /odd | grep -F '"source":"/a\nb"'; pando rm -r $'/a\nb' /odd
         says 'only the owner' pando --uid 7 clone --keep 1s /timed; says 'not the top of a clone' pando clone --keep 1s /ci
         [ -z "$(pando --uid 7 --json clone --list)" ]
         # A job can keep its tree. The snapshot of a job does not keep its base.
@@ -155,58 +159,45 @@ fn r128_a_removal_below_a_quota_does_not_search_the_owner_of_each_file() {
 }
 
 #[test]
-fn r129_git_takes_the_files_of_a_job_as_unchanged() {
-    run(r#"start_cluster; make_base; pando mount --background /ci/base src
-        export GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=user.name GIT_CONFIG_VALUE_0=test EMAIL=test@example.invalid
-        (cd src; find . -type f | xargs touch -d 2001-02-03; git init -q; git add .; git commit -qm first)
-        job -- sh -ec 'git reset --hard; [ -z "$(find file deep -type f -newermt 2002-01-01)" ]
-          echo test >file; git status --short | grep "M file"; git commit -am second; git log | grep "Author: test"'
-        [ "$(git -C src rev-list --count HEAD)" = 1 ]
-        job --promote -- sh -ec 'echo test >file; touch -d 2001-02-04 file; git commit -am second'
-        job -- sh -ec 'git reset --hard; [ -z "$(find file deep -type f -newermt 2002-01-01)" ]; grep test file'"#);
-}
-
-#[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r128_a_user_with_a_credential_runs_a_job_in_a_user_namespace() {
     run(r#"start_cluster --secure --mds 2; export PANDO_CREDENTIAL=$PWD/data/credentials/admin.root.pem; make_base
         pando mkdir /jobs; pando chmod 777 /jobs; pando snapshot create /ci/base v1; pando quota set /jobs --files 1000
         pando user add ci --path /ci --dir data/credentials; pando user add ci --path /jobs --rw --dir data/credentials
-        cp "$PANDO" pando; install -o 1234 -m 600 data/credentials/ci.pem .
-        # Distributions let everybody open this device. The copy exists only in the namespace of the script.
-        mknod -m 666 /run/fuse c 10 229; mount --bind /run/fuse /dev/fuse
+        admit_users; install -o 1234 -m 600 data/credentials/ci.pem .
         user_job() { as_user ./pando --credential ci.pem run --at src "$@"; }
         says 'name a snapshot as the base' user_job /ci/base --in /jobs -- true
         says 'names another directory' user_job /ci/base/.snapshots/v1 -- true
         user_job /ci/base/.snapshots/v1 --in /jobs -- sh -ec '[ "$(id -u) $(stat -c %u deep/er/aa)" = "1234 1234" ]
           echo changed >>deep/er/aa; mkdir -p cache/module; touch cache/module/file; chmod 0 cache/module; chmod 555 cache'
-        wait_for has_no_clones; [ -z "$(pando ls /jobs)" ]
+        wait_for has_no_clones; [ -z "$(pando ls /jobs/.pando-jobs-1234)" ]
         pando clone /ci/base /ci/other; pando clone /ci/base /hidden
         says 'may only read' pando --credential ci.pem clone --keep 1s /ci/other
         says 'may only read' pando --credential ci.pem snapshot rollback /ci/base v1
         says 'may only read' user_job /ci/base --in /jobs --promote -- true
         # A promotion must not drop what the user cannot read.
         pando clone --own --uid 1234 --gid 1234 /ci/base/.snapshots/v1 /jobs/own; pando chmod 0 /jobs/own/file
-        says 'would lose file' user_job /jobs/own --promote -- true
-        pando chmod 600 /jobs/own/file; user_job /jobs/own --promote -- touch new; pando stat /jobs/own/new
+        pando chown 7 /jobs/own/file; says 'would lose `file`' user_job /jobs/own --promote -- true
+        # The user's own entries never block a later promotion, whatever their mode.
+        pando chown 1234 /jobs/own/file; user_job /jobs/own --promote -- sh -ec 'touch new; mkdir -m 0 work'
+        user_job /jobs/own --promote -- rmdir work; pando stat /jobs/own/{new,file}
         # Neither may it take the base from its owner.
         install -o 1234 -m 600 $PANDO_CREDENTIAL root.pem
         says 'uid 1234 --gid 1234' as_user ./pando --uid 0 --gid 0 --credential root.pem run --at src /jobs/own --promote -- true
         # git refuses a tree that seems to belong to somebody else.
         pando user add one --path /jobs --rw --as-user 1234:1234 --dir data/credentials
         [ "$(pando --credential data/credentials/one.pem run --at src /jobs/own -- stat -c %u . new | xargs)" = '0 0' ]
-        says 'no right' pando --credential ci.pem clone --list; pando --credential ci.pem clone --list /ci | grep other"#);
+        says 'no right' pando --credential ci.pem clone --list; pando --credential ci.pem clone --list /ci | grep other
+        pando clone /hidden /ci/shown; pando --credential ci.pem --json clone --list /ci/shown | grep '"source":null'
+        says 'role admin' pando --credential ci.pem fsck"#);
 }
 
 #[test]
-fn r43_a_job_sees_foreign_changes_at_once_and_its_leftovers_get_errors() {
+fn r43_a_job_sees_foreign_changes_at_once() {
     run(r#"start_cluster; make_base
         # The pause is longer than other mounts remember a name.
         job -- sh -ec 'cat file; [ ! -e moved ]; sleep 4.5; pando mv $PANDO_WORKSPACE/file $PANDO_WORKSPACE/moved
-          [ ! -e file ]; grep base moved'
-        job -- sh -ec 'cd deep/er; cat aa; exec 7<aa
-          (until [ -e $here/ended ]; do sleep 0.1; done; set +e; stat aa; first=$?; cat <&7; echo $first $? >$here/codes) &'
-        touch ended; wait_for test -s codes; [ "$(cat codes)" = '1 1' ]"#);
+          [ ! -e file ]; grep base moved'"#);
 }
 
 #[test]
@@ -216,7 +207,7 @@ fn a_job_does_not_start_without_its_tree() {
         refuses 'directory in the cluster' /missing --at src
         refuses 'not a directory' /ci/base/file --at src
         refuses mkdir /ci/base --at missing; refuses 'not a directory' /ci/base --at plain; refuses 'would hide' /ci/base --at /
-        refuses 'unknown mount option' /ci/base --at src -o bad
+        refuses 'unknown mount option' /ci/base --at src -o bad; refuses 'as the base' /ci/base --at src -o subdir=deep
         refuses 'with --in' / --at src
         pando quota set /ci --files 3; is_refused() { says quota pando mkdir /ci/$RANDOM; }; wait_for is_refused
         refuses quota /ci/base --at src
@@ -237,4 +228,26 @@ fn a_job_stops_and_goes_on_with_its_terminal() {
 END
         script -qec 'bash session' shown </dev/null
         [ "$(grep -c '^stopped 148' shown) $(grep -c '^base' shown)" = '2 2' ]"#);
+}
+
+#[test]
+fn a_clone_of_a_job_is_no_more_visible_than_its_source() {
+    run(r#"start_cluster; make_base; pando mkdir /open; pando chmod 700 /ci/base; pando snapshot create /ci/base v1
+        is_hidden() {
+          exits 1 pando run "$@" --at src --keep-on-failure 1h -- false 2>message; local kept=$(grep -o '/[^ ]*run-[0-9]*' message)
+          pando cat $kept/er/aa; says denied pando --uid 7 --gid 7 cat $kept/er/aa
+        }
+        is_hidden /ci/base/.snapshots/v1/deep; is_hidden /ci/base/deep --in /open; is_hidden /ci/base/deep
+        pando ln -s /ci/base/deep /open/link; is_hidden /open/link"#);
+}
+
+#[test]
+fn the_snapshots_of_jobs_and_of_users_do_not_block_each_other() {
+    run(r#"start_cluster; make_base
+        for name in run-3 run-4; do pando snapshot create /ci/base $name; done; job -- true
+        for name in before-rollback-6 before-rollback-7; do pando snapshot create /ci/base $name; done
+        pando snapshot rollback /ci/base run-3; says 'snapshots' pando rm -r /ci/base; pando cat /ci/base/file
+        pando clone /ci/base /ci/other; pando run /ci/other --at src -- true
+        pando snapshot lock /ci/other; says 'snapshots' pando rm -r /ci/other; pando cat /ci/other/file
+        pando snapshot unlock /ci/other; pando rm -r /ci/other; fails pando stat /ci/other"#);
 }

@@ -1,0 +1,49 @@
+//! All commands that copy a file follow one rule (R155). The tests of `pandofs` and of the S3 gateway have the rows of their calls.
+
+use crate::cli::mount_scripts::run_script;
+
+/// The original is a sparse setuid and setgid program of the user 7:8, with an ACL and capabilities. `local` has it on this
+/// machine, and `m/d` in the cluster. `check PATH FACTS` compares a copy.
+const ORIGINALS: &str = r#"
+start_cluster --mds 2; pando setting set acl on; start_mount m; cp $PANDO pando
+for dir in local m/d; do
+  mkdir -m 777 $dir; truncate -s 50M $dir/program; echo middle | dd of=$dir/program bs=1M seek=20 conv=notrunc
+  chown 7:8 $dir/program; chmod 6775 $dir/program; setfacl -m u:77:rwx,g::rx $dir/program
+  setfattr -n security.capability -v 0x0100000200200000000000000000000000000000 $dir/program
+done
+sync m; pando snapshot create /d v1
+check() {
+  local extras=$(getfattr -m - $1 | grep -o 'capability$\|acl' | sort | xargs)
+  [ "$(stat -c '%u:%g %a' $1)${extras:+ $extras}" = "$2" ]; cmp local/program $1; [ $(du -k $1 | cut -f1) -le 5000 ]
+}
+owner() { pando --uid 7 --gid 8 "$@"; }
+other() { pando --uid 9 --gid 9 "$@"; }
+"#;
+
+const EXACT: &str = "7:8 6775 acl capability";
+
+#[test]
+fn r155_a_copy_keeps_holes_and_gets_privileges_only_with_their_owner() {
+    let table = [
+        ("pando cp /d/.snapshots/v1/program /d/copy", "m/d/copy", "0:0 755"),
+        ("other cp /d/program /d/copy", "m/d/copy", "9:9 755"),
+        ("owner cp /d/program /d/copy", "m/d/copy", "7:8 6755"),
+        ("touch m/d/copy; pando cp /d/program /d/copy", "m/d/copy", "0:0 755"),
+        ("pando put local/program /d/copy", "m/d/copy", "0:0 755"),
+        ("pando put -p local/program /d/copy", "m/d/copy", "7:8 6775 acl"),
+        ("pando put -rp local /d/copy", "m/d/copy/program", "7:8 6775 acl"),
+        ("other put -p local/program /d/copy", "m/d/copy", "9:9 775 acl"),
+        ("pando get /d/program local/copy", "local/copy", "0:0 755"),
+        ("pando get -p /d/program local/copy", "local/copy", "7:8 6775 acl"),
+        ("pando get -rp /d/.snapshots/v1 local/copy", "local/copy/program", "7:8 6775 acl"),
+        ("as_user ./pando get -p /d/program local/copy", "local/copy", "1234:1234 775 acl"),
+        ("pando clone /d/.snapshots/v1/program /d/copy", "m/d/copy", EXACT),
+        ("other clone --own /d/.snapshots/v1/program /d/copy", "m/d/copy", "9:9 755 acl"),
+        ("pando mirror run /d pando://$PANDO_MONS/mirror", "m/mirror/program", EXACT),
+        ("pando trash on /d; pando rm /d/program; pando trash restore /d/program --to /d/copy", "m/d/copy", EXACT),
+        ("other trash restore /d/program --to /d/copy", "m/d/copy", "9:9 775 acl"),
+    ];
+    let rows =
+        table.map(|(command, copy, facts)| format!("{command}; check {copy} '{facts}'; rm -rf m/d/copy local/copy\n"));
+    run_script(&format!("{ORIGINALS}{}", rows.concat()));
+}

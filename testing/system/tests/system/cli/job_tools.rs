@@ -1,0 +1,102 @@
+//! Real tools in the jobs of `pando run`.
+
+use std::process::Command;
+
+use crate::cli::workspaces::run;
+
+/// `breaks_alone BUILD BREAK` runs a second job with a broken test beside a first one whose server lives.
+const TWO_JOBS: &str = r#"
+start_cluster; make_base
+breaks_alone() {
+  rm -f built broken
+  job -- sh -ec "$1; touch $here/built; until [ -e $here/broken ]; do sleep 0.1; done; $1" &
+  until [ -e built ]; do kill -0 $!; sleep 0.1; done
+  exits 3 job -- sh -ec "$2; $1 || exit 3"; touch broken; wait $!
+}
+"#;
+
+/// Runs a script that needs a program of `.ci/servers`.
+fn run_with(program: &str, script: &str) {
+    match Command::new("sh").args(["-c", &format!("command -v {program}")]).output().unwrap().status.success() {
+        true => run(&format!("{TWO_JOBS}{script}")),
+        false => pando_test_support::skip(program),
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn sccache_compiles_in_the_tree_of_its_own_job() {
+    run_with(
+        "sccache",
+        r#"export SCCACHE_DIR=$here/sccache SCCACHE_CONF=$here/none SCCACHE_SERVER_PORT=$port
+        job --promote -- sh -ec 'echo "int main() { return 0; }" >test.c; cc -c test.c'
+        for socket in '' $here/socket; do
+          [ -z "$socket" ] || export SCCACHE_SERVER_UDS=$socket
+          breaks_alone 'sccache cc -c test.c -o test.o; cc test.o -o test; ./test' 'sed -i s/0/1/ test.c'; fails pgrep sccache
+        done"#,
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn gradle_checks_the_tree_of_its_own_job() {
+    run_with(
+        "gradle",
+        r#"export GRADLE_USER_HOME=$here/gradle
+        echo 'tasks.register("verify") { def tested = file("file"); doLast { assert tested.text == "base\n" } }' |
+          pando put - /ci/base/build.gradle
+        breaks_alone 'gradle --offline --quiet verify' 'echo broken >file'; fails pgrep java"#,
+    );
+}
+
+#[test]
+fn r151_git_takes_the_files_of_a_job_as_unchanged_and_misses_no_change() {
+    run(r#"start_cluster; make_base; pando mount --background /ci/base src
+        export GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=user.name GIT_CONFIG_VALUE_0=test EMAIL=test@example.invalid
+        (cd src; echo twin >twin; find . -type f | xargs touch -d 2001-02-03; git init -q; git add .; git commit -qm first)
+        cat >is_fresh <<'END'
+          git diff-files --quiet && [ -z "$(git config core.checkStat)" ]
+END
+        job -- sh -ec '. $here/is_fresh; echo test >file; git status --short | grep "M file"; git commit -am second; git log | grep "Author: test"'
+        [ "$(git -C src rev-list --count HEAD)" = 1 ]
+        # The new content has the size and the time of the old one.
+        for replace in 'cp -p' mv; do job -- sh -ec "$replace twin file; git status --short | grep 'M file'"; done
+        for n in 1 2; do job --promote -- sh -ec ". $here/is_fresh; echo $n >file; touch -d 2001-02-04 file; git commit -am $n"; done
+        job -- sh -ec '. $here/is_fresh; grep 2 file; stat -c %i twin >$here/shown
+          [ "$(ls -i deep/er)" = "$(cd deep/er; ls -di *)" ]; [ -z "$(find . -printf "%i\n" | sort | uniq -d)" ]'
+        # Backups rely on new numbers, so other mounts show those.
+        [ "$(stat -c %i src/twin)" != "$(<shown)" ]"#);
+}
+
+#[test]
+fn r151_a_job_says_that_hard_links_are_split() {
+    run(r#"start_cluster; make_base
+        job -- true 2>message; fails grep warning message; pando ln /ci/base/file /ci/base/link
+        job -- sh -ec 'echo new >link; grep base file; [ ! file -ef link ]' 2>message; grep '2 hard links are separate files' message
+        job --promote -- ln deep/er/aa more 2>message; grep '4 hard links are separate files in the new base' message
+        job -- true 2>message; grep '4 hard links' message"#);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn ssh_and_the_lines_of_the_manual_work_in_the_job_of_a_user() {
+    run(r#"start_cluster; make_base; admit_users; pando chmod 777 /ci; pando --uid 1234 --gid 1234 mkdir /ci/own
+        mkdir -m 755 conf /run/src; echo 'ServerAliveInterval 31' >conf/site.conf; echo "ci:x:1234:1234::$here:/bin/sh" >passwd
+        chmod 644 conf/* passwd; mount --bind conf /etc/ssh/ssh_config.d; mount --bind passwd /etc/passwd
+        user_job() { setpriv --reuid 1234 --regid 1234 --groups 4 env HOME=$here ./pando run /ci/own --at /run/src -- "$@"; }
+        user_job ssh -G host.invalid | grep 'serveraliveinterval 31'
+        chmod 666 conf/site.conf; says 'Bad owner' user_job ssh -G host.invalid
+        user_job rsync -a --no-g $here/tree .
+        sandbox=$(grep -o 'bwrap .* /tmp' $PROJECT/docs/workspaces.md)
+        for run in user_job 'pando run /ci/base --at /run/src --'; do $run $sandbox sh -ec 'touch new; [ "$(ip -o link | wc -l)" = 1 ]; findmnt -T . | grep pando'; done"#);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn a_linker_maps_more_than_thirty_thousand_files() {
+    run(
+        r#"start_cluster; make_base; mkdir objects; seq 1000 | split -l 1 -a 3 - objects/; pando put -r objects /objects
+        pando snapshot create /objects v1; seq 40 | xargs -P 8 -I{} pando clone /objects/.snapshots/v1 /ci/base/{}
+        job -- sh -ec 'printf "%s\n" [0-9]*/* | $here/syscalls map_all' | grep -x 40000"#,
+    );
+}

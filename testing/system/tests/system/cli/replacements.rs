@@ -1,0 +1,40 @@
+//! Rollbacks and promotions lose no entry, and use up no snapshots (R152, R153).
+
+use crate::cli::workspaces::run;
+
+#[test]
+fn r153_a_rollback_that_would_drop_or_take_an_entry_changes_nothing() {
+    run(r#"start_cluster --secure --mds 2; keys=$PWD/data/credentials; export PANDO_CREDENTIAL=$keys/admin.root.pem
+        pando mkdir /project; pando chown 1001:50 /project; add() { pando user add "$@" --path /project --rw --dir $keys; }
+        add ann --as-user 1001:1001,50; add squashed --root-squash; add team
+        as() { pando --credential $keys/$1.pem --uid 1001 --gid 50 "${@:2}"; }
+        as ann snapshot create /project empty; n=0
+        # refuses USER OWNER MODE TEXT
+        refuses() {
+          pando mkdir -p /project/a/b; pando chown 1001:50 /project/a /project/a/b; echo work | pando put - /project/a/b/file
+          pando chown $2 /project/a/b/file; pando chmod $3 /project/a/b/file; pando snapshot create /project v$((++n))
+          pando --json find /project >before; says "$4 .a/b/file" as $1 snapshot rollback /project v$n; pando --json find /project | diff before -
+        }
+        refuses ann 1002:50 664 take; refuses ann 1001:60 640 take; refuses squashed 0:0 600 lose; refuses ann 1002:50 600 lose
+        # The undo could not bring the file back.
+        says 'lose .a/b/file' as ann snapshot rollback /project empty
+        # A directory hides the entry from the user.
+        pando chown 1002 /project/a; pando chmod 700 /project/a; pando snapshot create /project hidden
+        says 'lose .a' as ann snapshot rollback /project hidden
+        # A hard link has its first name outside of the team's rights.
+        echo text | pando put - /outside; pando ln /outside /project/link; pando snapshot create /project linked
+        says 'would lose' as team snapshot rollback /project linked
+        pando snapshot ls /project | fails grep before-rollback
+        pando rm /project/link; as team snapshot rollback /project v4; pando --json stat /project/a/b/file | grep '"uid":1002'"#);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r152_a_base_keeps_few_snapshots_however_often_it_is_promoted() {
+    run(r#"start_cluster --mds 2; make_base; head -c 2M /dev/urandom >large; pando put large /ci/base/deep/large
+        for n in $(seq 20); do job --promote -- sh -ec "mkdir -p objects/$((n % 3)); echo $n >objects/$((n % 3))/$n"; done
+        job -- sh -ec 'cat objects/*/* | sort -n >$here/found; cmp deep/large $here/large'; seq 20 | diff - found
+        pando quota set /ci --snapshots 100
+        has_few() { [ "$(pando --json quota ls | grep -o '"snapshots":[0-9]*' | cut -d: -f2 | sort -n | head -1)" -le 9 ]; }
+        wait_for has_few; pando fsck"#);
+}
