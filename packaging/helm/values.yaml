@@ -52,14 +52,17 @@ s3:
   tls: ""
   # The directory of the cluster that holds the buckets.
   root: /buckets
+  # Host names of the gateways, for clients that name a bucket as BUCKET.NAME.
+  domains: []
   replicas: 2
 
 resources:
   s3: {requests: {cpu: 100m, memory: 256Mi}}
   controller: {requests: {cpu: 10m, memory: 64Mi}}
-  node: {requests: {cpu: 10m, memory: 32Mi}}
+  # These two have the highest priority, so Kubernetes would evict other pods for their requests during an upgrade.
+  node: {}
   # Each mounted volume needs about 256 MiB for its cache. Set no limit for memory: the kernel would end mounts there.
-  mounter: {requests: {cpu: 100m, memory: 512Mi}}
+  mounter: {}
 
 # The sidecars of the Kubernetes project.
 sidecars:
