@@ -52,6 +52,10 @@ fn describe(kept: &KeptSnapshot) -> String {
     }
     let cause = match kept.is_needed {
         false => "its space is being freed".to_owned(),
+        true if clones.is_empty() && kept.name.is_none() => {
+            "a clone in a trash or in a later snapshot keeps it, or a promoted base until `pando clone --finish BASE`"
+                .to_owned()
+        }
         true if clones.is_empty() => "a clone in a trash or in a later snapshot keeps it".to_owned(),
         true => format!("it stays for {}", clones.join(", ")),
     };

@@ -25,7 +25,12 @@ async fn diff_with_source(session: &Session, client: &Client, dir: PathBuf) -> R
     let clone = subtrees::without_links(client, &dir).await?;
     let clones = if client.map().supports(Feature::Workspaces) { client.clones(&clone).await? } else { Vec::new() };
     let source = clones.into_iter().find(|found| found.path == clone).and_then(|found| found.source);
-    let Some(mut source) = source else { return Err(snapshot_paths::name_is_missing(&dir)) };
+    let Some(mut source) = source else {
+        let dir = text_of(&dir);
+        return Err(Failure::Usage(format!(
+            "`pando clone --list` knows no source of {dir}, so add the name of a snapshot: `pando snapshot ls {dir}` lists them"
+        )));
+    };
     let parts = Vec::from_iter(source.iter());
     if let Some(at) = parts.iter().position(|part| *part == DIRECTORY)
         && client.metadata(&source).await.is_err_and(|error| matches!(error.errno(), Errno::ENOENT | Errno::ESTALE))

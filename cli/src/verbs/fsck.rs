@@ -13,6 +13,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use pando_cluster_map::Feature;
 use pando_fsck::{Cause, Finding, Loss, Place, Pools, Problem, Progress, Report};
 use pando_mon_client::MapWatch;
+use pando_proto::Errno;
 use pando_proto::mon::CheckEvent;
 use pando_rpc::Shutdown;
 use serde_json::{Map, Value, json};
@@ -33,7 +34,12 @@ pub async fn run(session: &Session, args: &FsckArgs) -> Result<(), Failure> {
     let map = session.watch_map(shutdown.clone()).await?;
     let outcome = check_and_repair(session, args, &map, &shutdown).await;
     shutdown.stop();
-    outcome
+    outcome.map_err(|failure| match &failure {
+        Failure::Operation(error, _) if error.errno == Errno::EPERM && error.message.contains("which may not call") => {
+            failure.saying("a check reads all records: use a credential with the role admin")
+        }
+        _ => failure,
+    })
 }
 
 async fn check_and_repair(

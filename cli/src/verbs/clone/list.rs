@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_client::{Client, CloneEnd, CloneInfo, Errno};
 use pando_grammar::duration;
+use serde_json::Value;
 
 use crate::failure::Failure;
 use crate::output::{self, bytes_text, nanos, object_with, text_of, time_text};
@@ -41,7 +42,7 @@ fn print_json(clone: &CloneInfo, bytes: Option<u64>) -> Result<(), Failure> {
         _ => (None, None),
     };
     let fields = [
-        ("source", clone.source.as_deref().map(text_of).into()),
+        ("source", Value::Null),
         ("created_ns", nanos(clone.created).into()),
         ("creator", clone.creator.clone().into()),
         ("uid", clone.uid.into()),
@@ -49,7 +50,11 @@ fn print_json(clone: &CloneInfo, bytes: Option<u64>) -> Result<(), Failure> {
         ("ends_ns", ends.into()),
         ("session", holder.into()),
     ];
-    output::object(object_with(&clone.path, fields))
+    let mut object = object_with(&clone.path, fields);
+    if let Some(source) = &clone.source {
+        output::put_name(&mut object, "source", source.as_os_str().as_encoded_bytes());
+    }
+    output::object(object)
 }
 
 /// Shows an age in its largest unit.
