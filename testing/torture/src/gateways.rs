@@ -80,12 +80,8 @@ impl Client {
 
     /// Waits until a gateway has a session and a connection to a rank.
     fn wait_for_gateway(&self, address: &str) -> anyhow::Result<()> {
-        let began = Instant::now();
-        while self.call_at(address, "GET", "bucket/missing", &[])?.is_none() {
-            ensure!(began.elapsed() < TIMEOUT, "the gateway at {address} does not answer");
-            std::thread::sleep(PAUSE);
-        }
-        Ok(())
+        until_answered(|| self.call_at(address, "GET", "bucket/missing", &[]))
+            .with_context(|| format!("the gateway at {address}"))
     }
 
     fn call_at(&self, address: &str, method: &str, path: &str, body: &[u8]) -> anyhow::Result<Option<(u16, Vec<u8>)>> {
@@ -159,11 +155,7 @@ impl Client {
     fn check(&mut self, buckets: &Path) -> anyhow::Result<()> {
         self.failure.take().map_or(Ok(()), Err)?;
         for index in 0..self.keys.len() {
-            let began = Instant::now();
-            while self.read(index)?.is_none() {
-                ensure!(began.elapsed() < TIMEOUT, "no gateway reads {}", self.keys[index].path);
-                std::thread::sleep(PAUSE);
-            }
+            until_answered(|| self.read(index)).with_context(|| format!("reading {}", self.keys[index].path))?;
             let mut cat = child_command("timeout", None);
             let output =
                 cat.args([&TIMEOUT.as_secs().to_string(), "cat"]).arg(buckets.join(&self.keys[index].path)).output()?;
@@ -179,6 +171,16 @@ impl Client {
     fn new_key(&mut self, index: usize) -> Key {
         Key { path: format!("bucket/{}{:x}", DIRECTORIES[index], self.roll()), acknowledged: None, doubts: Vec::new() }
     }
+}
+
+/// Repeats a call that a gateway may refuse for a while.
+fn until_answered<T>(mut call: impl FnMut() -> anyhow::Result<Option<T>>) -> anyhow::Result<()> {
+    let began = Instant::now();
+    while call()?.is_none() {
+        ensure!(began.elapsed() < TIMEOUT, "no answer");
+        std::thread::sleep(PAUSE);
+    }
+    Ok(())
 }
 
 fn work(client: &Weak<Mutex<Client>>) {
