@@ -78,6 +78,7 @@ impl Cache {
     }
 
     /// Fails if changes were lost since the last call, or since the last [`sync`](Self::sync).
+    #[doc(hidden)]
     pub fn report_losses(&self) -> Result<()> {
         match self.lock().report_all_losses() {
             Some(errno) => Err(lost_changes(errno)),
