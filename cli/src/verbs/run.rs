@@ -8,7 +8,7 @@
 //!
 //! The two talk through the standard input and output of the server:
 //! 1. The server sends its id in `/proc`, the path of the clone, and the job's temporary directory. A zero byte ends each word.
-//! 2. The front sends the line `started`.
+//! 2. The front sends a line with `started` and the id of the program.
 //! 3. For each line `changes`, the server sends the number of changes that the mount has seen.
 //! 4. The front sends the line `succeeded` or `failed`. If it goes away instead, the server kills the processes of the job.
 //! 5. The server sends `succeeded` if it has, and closes its outputs. A hanging cache disk may keep its process from ending.

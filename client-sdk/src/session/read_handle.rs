@@ -56,6 +56,8 @@ impl Session {
                 Ok(CallResult { answer: Answer::Reclaim(answer), subtree, .. }) => {
                     self.apply_reclaim_response(subtree, answer)
                 }
+                // The session has ended, and its files with it.
+                Err(error) if error.errno() == pando_proto::Errno::ESTALE => return,
                 other => tracing::warn!(error = ?other.err(), "open files have no handles, and end with their names"),
             }
         }

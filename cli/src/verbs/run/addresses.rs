@@ -14,6 +14,14 @@ use std::path::{Path, PathBuf};
 
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 
+/// The lines that give each Bazel workspace of a job an output base. Without `TEST_TMPDIR`, the jobs share their downloads.
+/// Bazel knows `--version` only as its single word.
+const BAZEL_LINES: &str = r#"[ "$TEST_TMPDIR" != JOB_DIR ] || unset TEST_TMPDIR
+top=$PWD
+until [ -z "$top" ] || [ -e "$top/MODULE.bazel" ] || [ -e "$top/WORKSPACE" ] || [ -e "$top/WORKSPACE.bazel" ]; do top=${top%/*}; done
+[ "$*" = --version ] || set -- "--output_base=JOB_DIR/bazel$top/.output" "$@"
+"#;
+
 /// The changes of the program's environment.
 #[derive(Debug, Default)]
 pub struct Addresses {
@@ -44,9 +52,10 @@ impl Addresses {
         addresses.set("GRADLE_OPTS", gradle);
         addresses.set("MVND_DAEMON_STORAGE", dir.join("mvnd"));
         addresses.set("NX_SOCKET_DIR", dir.join("nx"));
-        // No other variable moves the output base, and so the server, in all versions of Bazel.
+        // This moves the default output base, and so the server, of a Bazel that is not started through `PATH`.
         addresses.set("TEST_TMPDIR", dir);
-        addresses.separate_watchman(dir)?;
+        addresses.variables.push(("WATCHMAN_SOCK".into(), None));
+        addresses.wrap_programs(dir)?;
         Ok(addresses)
     }
 
@@ -54,24 +63,31 @@ impl Addresses {
         self.variables.push((name.into(), Some(value.into())));
     }
 
-    /// Puts a script in front of watchman, which takes its addresses only as options. Its clients ask it for the socket.
-    fn separate_watchman(&mut self, dir: &Path) -> io::Result<()> {
-        self.variables.push(("WATCHMAN_SOCK".into(), None));
-        let path = std::env::var_os("PATH").unwrap_or_default();
-        let mut candidates = std::env::split_paths(&path).map(|dir| dir.join("watchman"));
-        let Some(watchman) = candidates.find(|file| file.is_absolute() && file.is_file()) else { return Ok(()) };
+    /// Puts scripts in front of the programs that need options. Those of Bazel override its configuration files. The clients
+    /// of watchman ask that program for the socket.
+    fn wrap_programs(&mut self, dir: &Path) -> io::Result<()> {
+        let shown = dir.display();
         let options = ["sockname", "pidfile", "statefile", "logfile"];
-        let options = options.map(|option| format!(" --{option}={}/watchman.{option}", dir.display())).concat();
+        let options = options.map(|option| format!(" --{option}={shown}/watchman.{option}")).concat();
+        let of_watchman = format!("set --{options} \"$@\"\n");
+        let of_bazel = BAZEL_LINES.replace("JOB_DIR", &shown.to_string());
+        let path = std::env::var_os("PATH").unwrap_or_default();
         let bin = dir.join("bin");
-        fs::create_dir(&bin)?;
-        let script = [&b"#!/bin/sh\nexec "[..], &quoted(&watchman), options.as_bytes(), b" \"$@\"\n"].concat();
-        fs::write(bin.join("watchman"), script)?;
-        // The job may change its user.
-        for file in [bin.join("watchman"), bin.clone()] {
-            fs::set_permissions(file, fs::Permissions::from_mode(0o755))?;
+        for (name, lines) in [("watchman", &of_watchman), ("bazel", &of_bazel), ("bazelisk", &of_bazel)] {
+            let mut candidates = std::env::split_paths(&path).map(|dir| dir.join(name));
+            let Some(program) = candidates.find(|file| file.is_absolute() && file.is_file()) else { continue };
+            let start = format!("#!/bin/sh\n{lines}exec ");
+            fs::create_dir_all(&bin)?;
+            fs::write(bin.join(name), [start.as_bytes(), &quoted(&program), b" \"$@\"\n"].concat())?;
+            // The job may change its user.
+            for file in [bin.join(name), bin.clone()] {
+                fs::set_permissions(file, fs::Permissions::from_mode(0o755))?;
+            }
         }
-        let dirs: Vec<PathBuf> = std::iter::once(bin).chain(std::env::split_paths(&path)).collect();
-        self.set("PATH", std::env::join_paths(dirs).map_err(io::Error::other)?);
+        if bin.exists() {
+            let dirs: Vec<PathBuf> = std::iter::once(bin).chain(std::env::split_paths(&path)).collect();
+            self.set("PATH", std::env::join_paths(dirs).map_err(io::Error::other)?);
+        }
         Ok(())
     }
 }

@@ -14,7 +14,8 @@ use rustix::process::{Signal, WaitStatus};
 
 use super::addresses::Addresses;
 use super::leftovers::{Leftovers, MAX_WAIT, Step};
-use super::processes::{self, JobProcesses, MountNamespace};
+use super::namespaces::TemporaryDir;
+use super::processes::{self, JobProcesses, MountNamespace, Process};
 use super::program::{self, Ending, Program};
 use super::{CHANGES, OWN_FAILURE, SERVER_VARIABLE, STARTED, SUCCEEDED, namespaces};
 use crate::args::RunArgs;
@@ -42,6 +43,7 @@ pub fn run(args: &RunArgs, at: &Path) -> Result<u8, Failure> {
         Ok(entered) => entered,
         Err(error) => return server.await_end().and(Err(Failure::local(at, &error))),
     };
+    let _temporary = TemporaryDir::of_server(temporary.clone().into());
     let mut addresses = match Addresses::new(Path::new(&temporary)) {
         Ok(addresses) => addresses,
         Err(error) => return server.await_end().and(Err(Failure::local(&temporary, &error))),
@@ -59,7 +61,8 @@ pub fn run(args: &RunArgs, at: &Path) -> Result<u8, Failure> {
             return server.await_end().and(Ok(code));
         }
     };
-    server.tell(STARTED);
+    let started = Vec::from_iter(processes.list().into_iter().map(|process| process.id));
+    server.tell(&format!("{STARTED} {}", started.join(" ")));
 
     let mut job = Job { server, program, processes, tree, promotes: args.promote };
     let (ending, fault) = job.supervise().map_err(local)?;
@@ -172,6 +175,7 @@ impl Job<'_> {
                 if before != changes {
                     leftovers.note_change(began.elapsed());
                 }
+                leftovers.note_ticks(began.elapsed(), running.iter().map(Process::cpu_ticks).sum());
             }
             match leftovers.next_step(began.elapsed(), may_promote) {
                 Step::Wait => {}
@@ -189,8 +193,11 @@ impl Job<'_> {
             }
             self.watch(LEFTOVER_CHECK_INTERVAL)?;
         }
+        if is_result && !names.is_empty() && !leftovers.is_cut_off() {
+            pando_rpc::complain!("pando: warning: these processes seemed idle, and were stopped: {}", names.join(", "));
+        }
         let cure = format!("let the job wait for its background processes, which get {} s at most", MAX_WAIT.as_secs());
-        let text = format!("one of these processes was still changing the tree: {}: {cure}", names.join(", "));
+        let text = format!("one of these processes was still working: {}: {cure}", names.join(", "));
         Ok(leftovers.is_cut_off().then_some(text))
     }
 

@@ -4,7 +4,7 @@
 //! 2. They get SIGTERM, so that they can remove their lock files and sockets.
 //! 3. They are killed.
 //!
-//! A tree is complete if the processes have left it alone for a while before the second step, and the third step has cut
+//! A tree is complete if the processes have left it and the processor alone for a while before the second step, and the third step has cut
 //! no change off.
 
 use std::time::Duration;
@@ -13,7 +13,9 @@ use std::time::Duration;
 const EXIT_TIME: Duration = Duration::from_secs(1);
 /// Processes count as idle when the tree has not changed for this time.
 const IDLE_TIME: Duration = Duration::from_secs(10);
-/// The longest time for which a promotion waits for processes that change the tree.
+/// The time on a processor that counts as work, in ticks of 10 ms. An idle server takes minutes to use it.
+const WORK_TICKS: u64 = 200;
+/// The longest time for which a promotion waits for processes that work.
 pub const MAX_WAIT: Duration = Duration::from_secs(30);
 /// The time between SIGTERM and SIGKILL.
 const STOP_TIME: Duration = Duration::from_secs(5);
@@ -30,6 +32,8 @@ pub enum Step {
 #[derive(Debug, Default)]
 pub struct Leftovers {
     last_change: Duration,
+    /// The least ticks of all processes since the last work.
+    ticks: Option<u64>,
     terminated_at: Option<Duration>,
     is_cut_off: bool,
 }
@@ -37,6 +41,16 @@ pub struct Leftovers {
 impl Leftovers {
     pub fn note_change(&mut self, now: Duration) {
         self.last_change = now;
+    }
+
+    /// Notes the time that the processes have used on a processor. A compiler may work for long before it writes.
+    pub fn note_ticks(&mut self, now: Duration, ticks: u64) {
+        let least = self.ticks.map_or(ticks, |least| least.min(ticks));
+        let has_worked = ticks - least >= WORK_TICKS && self.terminated_at.is_none();
+        self.ticks = Some(if has_worked { ticks } else { least });
+        if has_worked {
+            self.note_change(now);
+        }
     }
 
     /// Returns the next step while some process runs. `may_promote` is false if nobody needs the tree.
@@ -60,7 +74,7 @@ impl Leftovers {
         }
     }
 
-    /// Returns true if a process was stopped while it was changing the tree.
+    /// Returns true if a process was stopped while it was working.
     pub fn is_cut_off(&self) -> bool {
         self.is_cut_off
     }
@@ -101,6 +115,18 @@ mod tests {
         assert_eq!(run(&[], 100, Step::Kill, true), (15, true));
         assert_eq!(run(&[11], 12, Step::Kill, true), (12, true), "it removes its socket, and exits");
         assert_eq!(run(&[11], 100, Step::Kill, true), (15, false), "it is killed while it shuts down");
+    }
+
+    #[test]
+    fn r154_a_process_that_computes_is_not_idle() {
+        for (ticks_in_a_second, is_cut_off) in [(2, false), (50, true)] {
+            let mut leftovers = Leftovers::default();
+            let stopped = (0..100).find(|second| {
+                leftovers.note_ticks(Duration::from_secs(*second), 9000 + second * ticks_in_a_second);
+                leftovers.next_step(Duration::from_secs(*second), true) == Step::Terminate
+            });
+            assert_eq!((stopped, leftovers.is_cut_off()), (Some(if is_cut_off { 30 } else { 10 }), is_cut_off));
+        }
     }
 
     #[test]

@@ -78,6 +78,11 @@ impl TemporaryDir {
         Ok(dir)
     }
 
+    /// Takes the directory of a server, which cannot remove it if it is killed.
+    pub fn of_server(path: PathBuf) -> Self {
+        Self(path)
+    }
+
     pub fn path(&self) -> &Path {
         &self.0
     }

@@ -37,6 +37,8 @@ pub struct Place {
     living: PathBuf,
     parent: PathBuf,
     name: Vec<u8>,
+    /// The cluster is secured, so a credential may have a right to the parent, and none to the source.
+    pub has_rights: bool,
 }
 
 impl Place {
@@ -52,7 +54,7 @@ impl Place {
         };
         let name = living.file_name().map_or(&b"root"[..], |name| name.as_bytes());
         let name = [&name[..name.len().min(MAX_NAME_PART)], format!(".run-{session}").as_bytes()].concat();
-        Ok(Self { base, living, parent, name })
+        Ok(Self { base, living, parent, name, has_rights: false })
     }
 
     /// Returns the name of the clone for 0, and others for higher numbers.
@@ -67,12 +69,17 @@ impl Place {
 
     /// Returns true if each user who can reach the parent directory can reach the source too.
     async fn is_source_as_visible(&self, client: &Client) -> pando_client::Result<bool> {
-        let common = BTreeSet::from_iter(way_up(client, &self.parent).await?.iter().map(Metadata::ino));
+        let from_parent = way_up(client, &self.parent).await?;
+        let common = BTreeSet::from_iter(from_parent.iter().map(Metadata::ino));
         let mut way = way_up(client, &self.base).await?;
         if self.living != self.base {
             way.extend(way_up(client, &self.living).await?);
         }
         let Some((source, above)) = way.split_first() else { return Ok(false) };
+        if self.has_rights && !from_parent.first().is_some_and(|parent| way.iter().any(|dir| dir.ino() == parent.ino()))
+        {
+            return Ok(false);
+        }
         // A directory with the permissions of the source keeps nobody out whom the clone lets in.
         let permissions = |dir: &Metadata| (dir.uid(), dir.gid(), dir.mode());
         let is_open = |dir: &Metadata| {

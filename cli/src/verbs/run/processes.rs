@@ -1,7 +1,7 @@
 //! The processes of a job: all in its mount namespace, and their descendants.
 //!
 //! A daemon leaves its process group and its parent, but not that namespace. A sandbox leaves the namespace, but it stays
-//! below the front, which adopts orphans.
+//! below the front, which adopts orphans. The front may also have children from before, because a shell has become it by exec(2).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -65,6 +65,14 @@ impl Process {
         (!has_exited).then_some(Self { id, name, dir })
     }
 
+    /// Returns the time on a processor in ticks of the clock, with that of the children that have ended.
+    pub fn cpu_ticks(&self) -> u64 {
+        let stat = fs::read(format!("/proc/{}/stat", self.id)).unwrap_or_default();
+        let after_name = stat.rsplit(|byte| *byte == b')').next().unwrap_or_default();
+        let fields = String::from_utf8_lossy(after_name);
+        fields.split_whitespace().skip(11).take(4).filter_map(|ticks| ticks.parse::<u64>().ok()).sum()
+    }
+
     pub fn signal(&self, signal: Signal) {
         let _ = pidfd_send_signal(&self.dir, signal);
     }
@@ -74,18 +82,28 @@ impl Process {
 #[derive(Clone, Debug)]
 pub struct JobProcesses {
     namespace: MountNamespace,
+    outside: MountNamespace,
     front: ProcessId,
-    server: ProcessId,
+    /// The server, and the other children that the front has had before the job.
+    earlier: Vec<ProcessId>,
+    /// Processes of the job that may have left its namespace, and may lose the front as their parent.
+    pub known: Vec<ProcessId>,
 }
 
 impl JobProcesses {
-    /// Takes the namespace that this process has now. `outside` is the one that it has left.
+    /// Takes the namespace that this process has now. `outside` is the one that it has left. No program of the job runs yet.
     pub fn new(outside: &MountNamespace, front: ProcessId, server: ProcessId) -> io::Result<Self> {
         let namespace = MountNamespace::of("self")?;
         if namespace == *outside {
             return Err(io::Error::other("the job has no mount namespace of its own"));
         }
-        Ok(Self { namespace, front, server })
+        let earlier = [children_of(&front), vec![server]].concat();
+        Ok(Self { namespace, outside: outside.clone(), front, earlier, known: Vec::new() })
+    }
+
+    /// Returns true in the server while the front lives.
+    pub fn is_front_the_parent(&self) -> bool {
+        parent_id() == self.front
     }
 
     /// Returns the processes, without the two of this command.
@@ -93,10 +111,15 @@ impl JobProcesses {
         let names = fs::read_dir("/proc").into_iter().flatten().flatten();
         let ids = names.filter_map(|entry| entry.file_name().into_string().ok()).filter(|id| id.parse::<u32>().is_ok());
         let mut waiting = Vec::from_iter(ids.filter(|id| MountNamespace::of(id).is_ok_and(|it| it == self.namespace)));
+        waiting.extend_from_slice(&self.known);
         let mut found = BTreeMap::new();
         while let Some(id) = waiting.pop() {
-            if id != self.server && !found.contains_key(&id) {
-                waiting.extend(children_of(&id));
+            if !self.earlier.contains(&id) && !found.contains_key(&id) {
+                // The front also adopts the orphans of its earlier children.
+                let is_foreign = |child: &ProcessId| {
+                    id == self.front && MountNamespace::of(child).is_ok_and(|it| it == self.outside)
+                };
+                waiting.extend(children_of(&id).into_iter().filter(|child| !is_foreign(child)));
                 found.insert(id.clone(), Process::open(id));
             }
         }

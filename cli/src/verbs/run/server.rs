@@ -25,6 +25,7 @@ use crate::verbs::mount;
 
 /// The longest time between two looks at the clone.
 const LOOK_INTERVAL: Duration = Duration::from_secs(15);
+const FRONT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The time after which a call that waits is worth a warning. It goes to the output of the job.
 const SLOW_TIME: Duration = Duration::from_secs(30);
 /// git looks at each inode of its tree. In a smaller cache, those of 100,000 files would leave the build no room.
@@ -93,7 +94,7 @@ struct Job<'a> {
 
 async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(), Failure> {
     let Workspace { path, source, top, has_one_owner, since } =
-        workspace::make(session, client, job.args, job.users).await?;
+        while_front_lives(&job, workspace::make(session, client, job.args, job.users)).await?;
     job.options.inherits_numbers = client.map().supports(Feature::InheritedNumbers);
     if has_one_owner {
         for (ids, local, owner) in [
@@ -111,7 +112,7 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
             let ending = tokio::select! {
                 ending = follow_front(&job, &path, changes) => ending,
                 failure = watch(&patient, job.args, (&path, top.ino()), &mut mount) => {
-                    kill_processes(&job).await;
+                    kill_processes(job.processes.clone()).await;
                     return Err(failure);
                 }
             };
@@ -134,7 +135,7 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
             && ending == Ending::Succeeded
         {
             if outcome.is_ok() {
-                outcome = workspace::promote(session, &patient, job.args, &path, &since).await;
+                outcome = while_front_lives(&job, workspace::promote(session, &patient, job.args, &path, &since)).await;
             }
             kept_for = outcome.is_err().then(|| job.args.keep_on_failure.unwrap_or(UNPROMOTED_TIME));
         }
@@ -159,6 +160,20 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
         }
     }
     outcome.and(released.map(drop))
+}
+
+/// Gives up some work when a signal has ended the front.
+async fn while_front_lives<T>(job: &Job<'_>, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let front_has_ended = async {
+        while job.processes.is_front_the_parent() {
+            tokio::time::sleep(FRONT_CHECK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = front_has_ended => Err(Failure::Local("the command was cancelled".to_owned())),
+        outcome = work => outcome,
+    }
 }
 
 /// Ends the mount. Only a clone that is kept or promoted needs its last changes.
@@ -224,8 +239,7 @@ async fn warn_of_links(client: Client, source: std::path::PathBuf) {
 }
 
 /// Kills the processes of the job. The mount goes on meanwhile, because they write their last pages when they exit.
-async fn kill_processes(job: &Job<'_>) {
-    let processes = job.processes.clone();
+async fn kill_processes(processes: JobProcesses) {
     let _ = tokio::task::spawn_blocking(move || processes.kill()).await;
 }
 
@@ -245,15 +259,20 @@ async fn follow_front(job: &Job<'_>, clone: &Path, changes: impl Fn() -> u64) ->
     let (sender, mut lines) = mpsc::unbounded_channel();
     std::thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
     let mut ending = Ending::NotStarted;
+    let mut processes = job.processes.clone();
     while let Some(line) = lines.recv().await {
-        match line.as_str() {
-            STARTED => ending = Ending::Failed,
+        let mut words = line.split_whitespace();
+        match words.next().unwrap_or_default() {
+            STARTED => {
+                ending = Ending::Failed;
+                processes.known.extend(words.map(str::to_owned));
+            }
             CHANGES => drop(send_words(&[changes().to_string().as_bytes()])),
             SUCCEEDED => return Ending::Succeeded,
             _ => return Ending::Failed,
         }
     }
     // The front may have been killed between the start of the program and its message about that.
-    kill_processes(job).await;
+    kill_processes(processes).await;
     ending
 }

@@ -85,7 +85,8 @@ async fn source_of(session: &Session, client: &Client, args: &RunArgs) -> Result
 
 /// Makes the clone. It ends with the session.
 pub async fn make(session: &Session, client: &Client, args: &RunArgs, users: Users) -> Result<Workspace, Failure> {
-    let place = Place::of(args, client.id().0)?;
+    let mut place = Place::of(args, client.id().0)?;
+    place.has_rights = session.credential.is_some();
     if let Some(parent) = &args.parent {
         let found = client.metadata(parent).await;
         found.map_err(|error| Failure::from(error).hint(Errno::ENOENT, "--in names a directory in the cluster"))?;

@@ -13,7 +13,12 @@ END
         none_is_left() { fails pgrep -x 'sleep|sh'; }
         job -- sh $here/leave; none_is_left
         pando run /ci/base --at src -- sh -c '. $here/leave; touch $here/ready; wait' &
-        wait_for test -e ready; kill -9 $!; wait_for none_is_left"#);
+        wait_for test -e ready; kill -9 $!; wait_for none_is_left
+        pando run /ci/base --at src -- unshare --mount sh -c 'sleep 1; touch $here/alone; exec sleep 1000' &
+        wait_for test -e alone; kill -9 $!; wait_for none_is_left
+        # The children of a shell that has become the command are not part of the job.
+        bash -c '(sleep 1000 & echo $! >orphan; sleep 1) & sleep 1000 & echo $! >child; exec pando run /ci/base --at src -- sleep 2'
+        for pid in $(cat orphan child); do fails is_gone $pid; done"#);
 }
 
 #[test]
@@ -28,7 +33,11 @@ fn r154_a_cancelled_or_detached_job_is_not_promoted() {
         for signal in HUP INT QUIT TERM; do start_job; kill -$signal $!; exits 125 wait $!; grep "SIG$signal has cancelled" message; done
         start_job; rmdir src; mkdir src; touch go; exits 125 wait $!; grep 'no longer at' message
         start_job; mv src moved; mkdir src; exits 125 wait $!; grep 'no longer at' message
-        [ "$(pando cat /ci/base/file)" = base ]"#);
+        [ "$(pando cat /ci/base/file)" = base ]
+        # No process goes on waiting for a cancelled command.
+        wait_for has_no_clones; pando quota set /ci --snapshots 1; pando snapshot create /ci full || true
+        pando run /ci/base --at src --promote -- true 2>message &
+        wait_for grep 'the job waits' message; kill $!; wait_for grep 'was cancelled' message"#);
 }
 
 #[test]
@@ -38,5 +47,5 @@ fn r154_a_promotion_waits_for_work_but_not_for_an_idle_server() {
         pando run /ci/busy --at src --promote -- sh -c 'while :; do echo more >>file; sleep 0.2; done &' 2>message &
         job --promote -- sh -c 'sleep 1000 & (for n in $(seq 10); do echo $n; sleep 0.2; done >file) &'
         pando cat /ci/base/file | diff - <(seq 10)
-        exits 125 wait $!; grep 'still changing the tree: .*sh (' message; [ "$(pando cat /ci/busy/file)" = base ]"#);
+        exits 125 wait $!; grep 'still working: .*sh (' message; [ "$(pando cat /ci/busy/file)" = base ]"#);
 }

@@ -50,6 +50,15 @@ fn gradle_checks_the_tree_of_its_own_job() {
 }
 
 #[test]
+fn bazel_and_watchman_get_addresses_of_their_job() {
+    run(r#"start_cluster; make_base; mkdir bin; PATH=$here/bin:$PATH; echo | pando put - /ci/base/deep/MODULE.bazel
+        for name in bazel watchman; do printf '#!/bin/sh\necho "$@"\n' >bin/$name; chmod +x bin/$name; done
+        for n in 1 2; do job -- sh -ec 'cd deep; bazel info; cd er; bazel info; bazel --version; watchman get-sockname' >words$n; done
+        [ "$(grep -c -e '^--output_base=.*/deep/.output info$' -e '^--sockname=.* get-sockname$' words1)" = 3 ]
+        [ "$(grep -Fxf words1 words2)" = --version ]"#);
+}
+
+#[test]
 fn r151_git_takes_the_files_of_a_job_as_unchanged_and_misses_no_change() {
     run(r#"start_cluster; make_base; pando mount --background /ci/base src
         export GIT_CONFIG_GLOBAL=/dev/null GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=user.name GIT_CONFIG_VALUE_0=test EMAIL=test@example.invalid
@@ -61,7 +70,7 @@ END
         [ "$(git -C src rev-list --count HEAD)" = 1 ]
         # The new content has the size and the time of the old one.
         for replace in 'cp -p' mv; do job -- sh -ec "$replace twin file; git status --short | grep 'M file'"; done
-        for n in 1 2; do job --promote -- sh -ec ". $here/is_fresh; echo $n >file; touch -d 2001-02-04 file; git commit -am $n"; done
+        for n in 1 2; do job --promote -- sh -ec ". $here/is_fresh; echo $n >file; touch -d 2001-03-0$n file; git commit -am $n"; done
         job -- sh -ec '. $here/is_fresh; grep 2 file; stat -c %i twin >$here/shown
           [ "$(ls -i deep/er)" = "$(cd deep/er; ls -di *)" ]; [ -z "$(find . -printf "%i\n" | sort | uniq -d)" ]'
         # Backups rely on new numbers, so other mounts show those.
