@@ -22,7 +22,11 @@ impl Call {
     /// Converts attributes, and returns the time for which the kernel may keep them.
     pub fn attributes(&self, cache: &Cache, found: &Covered<Metadata>) -> (FileAttr, Duration) {
         let (mount, ino) = (&self.mount, found.value.ino());
-        let attributes = convert::attributes(mount.kernel.to_kernel(ino), &found.value, mount);
+        let mut attributes = convert::attributes(mount.kernel.to_kernel(ino), &found.value, mount);
+        // R141: make reads a file only if that is newer than what was made of it.
+        if found.value.is_file() && mount.is_damaged(ino) {
+            [attributes.mtime, attributes.ctime] = [std::time::SystemTime::now(); 2];
+        }
         if let Some(numbers) = &mount.inherited_numbers {
             numbers.add(ino, found.value.as_proto().inherited_ino);
         }

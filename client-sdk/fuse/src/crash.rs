@@ -14,6 +14,7 @@ use lru::LruCache;
 use pando_notes::{Kind, Note, Notes};
 use parking_lot::Mutex;
 
+use crate::call::{Call, Rights};
 use crate::caller::Processes;
 use crate::mounted::Mounted;
 use crate::{Result, device, snapshots};
@@ -106,8 +107,9 @@ impl Mounted {
             "fsync" => self.check_program(thread).and(self.check_damage(ino)),
             "opendir" | "readdir" if self.is_damaged(ino) => self.check_program(thread),
             "read" | "lseek" => self.check_damage(ino),
-            "fallocate" | "copy_file_range" => self.check_write(id, thread, ino),
-            // `Call::unlink` knows the file.
+            "copy_file_range" => self.check_write(id, thread, ino).inspect_err(|_| self.note_unfinished(ino)),
+            // `Call::fallocate` and `Call::unlink` know the file.
+            "fallocate" => Ok(()),
             "unlink" => self.begin_change(id),
             _ if snapshots::is_change(operation) => self.begin_change(id).and_then(|()| self.check_program(thread)),
             _ => Ok(()),
@@ -122,15 +124,15 @@ impl Mounted {
 
     /// Refuses a write that may have been done already, or that may build on lost changes.
     pub fn check_write(&self, id: RequestId, thread: u32, ino: u64) -> Result<()> {
-        let checked = self.begin_change(id).and_then(|()| self.check_program(thread));
-        checked.inspect_err(|_| self.note_refused_write(ino))?;
+        self.begin_change(id)?;
+        self.check_program(thread)?;
         self.check_damage(ino)
     }
 
     /// Marks a file as damaged whose program cannot finish it. That program may remove it then.
-    pub fn note_refused_write(&self, ino: u64) {
+    fn note_unfinished(&self, ino: u64) {
         if self.aftermath.loss.as_ref().is_some_and(|loss| loss.add_damaged(ino, &self.notes)) {
-            tracing::error!(ino, "a write has failed after the loss, so its file gives EIO: write the file again");
+            tracing::error!(ino, "a program could not finish a file after the loss, so that gives EIO too: check it");
         }
     }
 
@@ -177,6 +179,20 @@ impl Mounted {
         self.directories.remove(handle);
         if let Some(ino) = ino.filter(|_| uses_pages) {
             self.kernel.pages(|pages| pages.close(ino));
+        }
+    }
+}
+
+impl Call {
+    /// Handles a refused write. A file that is empty or `is_output` is unfinished. A database or a log stays as it is.
+    pub async fn note_refused_write(&self, is_output: bool) {
+        if self.mount.aftermath.loss.is_none() {
+            return;
+        }
+        let cache = self.mount.connection.cache().await;
+        let found = cache.inode(self.ino, self.caller(&cache, Rights::Ids)).metadata().await;
+        if is_output || !found.is_ok_and(|found| !found.value.is_empty()) {
+            self.mount.note_unfinished(self.ino);
         }
     }
 }

@@ -208,9 +208,10 @@ impl Call {
         // R141: the kernel would drop a page that is refused. The next fsync or close reports the crash.
         if is_page {
             self.mount.change_count.fetch_add(1, Ordering::Relaxed);
-        } else {
-            self.mount.check_write(self.id, self.pid, self.ino)?;
-            open.check_crash().inspect_err(|_| self.mount.note_refused_write(self.ino))?;
+        } else if let Err(errno) = self.mount.check_write(self.id, self.pid, self.ino).and(open.check_crash()) {
+            let is_output = convert::flags(flags) & (OFlags::ACCMODE | OFlags::APPEND) == OFlags::WRONLY;
+            Box::pin(self.note_refused_write(is_output)).await;
+            return Err(errno);
         }
         let has_append_flag = !is_page && convert::flags(flags).contains(OFlags::APPEND);
         // The kernel sends the parts of a large asynchronous append at the same time. Nothing may wait before this lock.
@@ -280,6 +281,10 @@ impl Call {
     }
 
     pub async fn fallocate(self, handle: FileHandle, offset: u64, length: u64, mode: i32) -> Result<()> {
+        if let Err(errno) = self.mount.check_write(self.id, self.pid, self.ino) {
+            Box::pin(self.note_refused_write(false)).await;
+            return Err(errno);
+        }
         let mode = FallocateFlags::from_bits_retain(mode as u32);
         let zeroing = FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
         if !(zeroing | FallocateFlags::KEEP_SIZE).contains(mode) {

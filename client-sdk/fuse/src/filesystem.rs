@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use fuser::{
@@ -16,15 +16,12 @@ use fuser::{
 };
 use pando_client::{AttributeChanges, FileKind, FileLock};
 
-use crate::convert::GENERATION;
-use crate::data::Opened;
+use crate::answers::{answer, attr, created, data, empty, entry, opened, xattr};
 use crate::directory::Listed;
 use crate::facts::Fact;
-use crate::listing_reply::send_entry;
 use crate::locks::END_OF_FILE;
 use crate::mounted::Mounted;
 use crate::moved_dirs::may_be_stand_in;
-use crate::names::Entry;
 use crate::read_replies::STREAM_READ_BYTES;
 use crate::serve::{Target, serve};
 use crate::{Result, convert};
@@ -37,68 +34,12 @@ const MAX_BACKGROUND_REQUESTS: u16 = 256;
 /// The mounted file system.
 pub struct MountedFilesystem(pub Arc<Mounted>);
 
-/// Builds the function that replies with an error, or else as given.
-macro_rules! answer {
-    ($reply:ident, |$value:pat_param| $send:expr) => {
-        move |outcome| match outcome {
-            Ok($value) => $send,
-            Err(errno) => $reply.error(errno),
-        }
-    };
-}
-
 fn target<'t>(operation: &'static str, ino: INodeNo, locked: &'t [INodeNo]) -> Target<'t> {
     Target { operation, ino, locked, is_direct: false, is_large: false }
 }
 
 fn has_direct_flag(flags: OpenFlags) -> bool {
     convert::flags(flags).contains(rustix::fs::OFlags::DIRECT)
-}
-
-fn empty(reply: ReplyEmpty) -> impl FnOnce(Result<()>) {
-    answer!(reply, |()| reply.ok())
-}
-
-/// Returns the mount if it shows other inode numbers than those of its nodes.
-fn renumbering(mount: &Arc<Mounted>) -> Option<Arc<Mounted>> {
-    mount.inherited_numbers.is_some().then(|| Arc::clone(mount))
-}
-
-fn entry(mount: &Arc<Mounted>, request: &Request, reply: ReplyEntry) -> impl FnOnce(Result<Entry>) + use<> {
-    let mount = renumbering(mount);
-    let id = request.request_id();
-    answer!(reply, |it| match mount.filter(|mount| mount.shown_number(it.attributes.ino) != it.attributes.ino) {
-        Some(mount) => send_entry(&mount, id, &it, reply),
-        None => reply.entry_with_ttls(&it.attribute_timeout, &it.name_timeout, &it.attributes, GENERATION),
-    })
-}
-
-fn attr(mount: &Arc<Mounted>, reply: ReplyAttr) -> impl FnOnce(Result<(FileAttr, Duration)>) + use<> {
-    let mount = renumbering(mount);
-    answer!(reply, |(found, timeout)| reply.attr(&timeout, &mount.map_or(found, |mount| mount.shown(found))))
-}
-
-fn created(reply: ReplyCreate) -> impl FnOnce(Result<(Entry, Opened)>) {
-    answer!(reply, |(entry, Opened { handle, flags })| {
-        let Entry { attributes, attribute_timeout, name_timeout } = entry;
-        reply.created_with_ttls(&attribute_timeout, &name_timeout, &attributes, GENERATION, handle, flags);
-    })
-}
-
-fn opened(reply: ReplyOpen) -> impl FnOnce(Result<Opened>) {
-    answer!(reply, |it| reply.opened(it.handle, it.flags))
-}
-
-fn data(reply: ReplyData) -> impl FnOnce(Result<Bytes>) {
-    answer!(reply, |bytes| reply.data(&bytes))
-}
-
-fn xattr(reply: ReplyXattr, size: u32) -> impl FnOnce(Result<Bytes>) {
-    answer!(reply, |bytes| match bytes.len() as u32 {
-        length if size == 0 => reply.size(length),
-        length if length > size => reply.error(Errno::ERANGE),
-        _ => reply.data(&bytes),
-    })
 }
 
 fn owned(name: &OsStr) -> Vec<u8> {

@@ -103,8 +103,8 @@ impl Mounted {
         if !accepts_loss && let Some(last) = notes.inherited(Kind::Loss).iter().max_by_key(|found| found.words::<1>()) {
             time = Some(Duration::from_nanos(last.words::<1>()[0]));
             damaged.extend(notes.inherited(Kind::Damaged).iter().flat_map(|found| found.words::<1>()));
-            // Release 0.5 has noted no sessions. Those of the present include them.
-            if !has_lost_changes && !last.bytes().is_empty() {
+            // Release 0.5 has noted no sessions, so its loss stops only the earlier processes.
+            if !has_lost_changes {
                 sessions = last.rows().into_iter().map(|[session]| session as u32).collect();
             }
         }

@@ -37,6 +37,7 @@
 //! This crate is internal to Pando: its interface may change in any release.
 #![forbid(unsafe_code)]
 
+mod answers;
 mod appends;
 mod attributes;
 mod call;

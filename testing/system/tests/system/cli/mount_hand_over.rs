@@ -84,16 +84,19 @@ fn r141_a_writer_that_succeeds_has_lost_nothing() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r141_a_loss_reaches_earlier_programs_its_files_the_log_and_the_unmount() {
-    run(r#"start_cluster; start_mount a; echo kept >a/old; touch a/result; exec 7>>a/open
+    run(
+        r#"start_cluster; start_mount a; echo kept >a/old; touch a/result; exec 6>a/output 7>>a/old 8<>a/empty; echo half >&6
         wait_for lose 'echo lost >a/result'; grep 'changes of a file are lost.*result' a.log
         write_new() { echo text >a/new; }
         # An update passes the duty on.
         update; says 'output error' write_new; says 'output error' sh -c '/bin/echo more >&7'; [ $(<a/old) = kept ]
         says 'output error' cp a/old a/copy; says 'output error' later 'sync a'; later 'cp a/old a/copy; sync a'
-        says 'output error' later 'cat a/result'; says 'output error' later 'cat a/open'
-        update --accept-loss; write_new; echo more >&7; exec 7>&-; cat a/result
+        says 'output error' later 'cat a/result'
+        fails sh -c '/bin/echo >&6'; fails sh -c '/bin/echo >&8'; for file in output empty; do says 'output error' later "cat a/$file"; done
+        update --accept-loss; write_new; echo more >&7; exec 6>&- 7>&- 8>&-; cat a/result
         says 'output error' mv a/result a/final; mv a/result a/final
-        wait_for lose 'mktemp -d a/XXXX'; fails later 'sync a'; says 'died with unsent changes' pando umount a"#);
+        wait_for lose 'mktemp -d a/XXXX'; fails later 'sync a'; says 'died with unsent changes' pando umount a"#,
+    );
 }
 
 #[test]
@@ -103,6 +106,7 @@ fn r141_no_script_succeeds_on_lost_files() {
         # timeout(1) gives its child a process group of its own.
         wait_for lose 'for name in one two three; do timeout 9 sh -c "echo code >a/out/$name.o"; done'
         for _ in 1 2; do says 'output error' timeout 9 touch a/DONE; says 'output error' later 'cat a/out/one.o'; done
+        later 'touch a/made; sleep 0.1; echo "a/made: a/out/one.o; cat a/out/one.o" >Makefile'; says 'output error' later make
         # The stopped script may clean up, and nothing else.
         rm a/out/one.o; says 'output error' rm a/other
         later 'echo new >a/out/two.o; grep new a/out/two.o; touch a/DONE'
