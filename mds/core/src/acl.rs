@@ -61,6 +61,23 @@ pub(crate) fn narrowed_mode(inode: &Inode) -> u32 {
     value_of(inode, ACCESS_XATTR).map_or(inode.mode, |value| pando_proto::acl::narrowed_mode(inode.mode, value))
 }
 
+/// Leaves the owning group and the others only the permissions that both have, because users change between the two when an
+/// inode gets another group. The users and groups that an ACL names keep theirs.
+pub(crate) fn narrow_for_new_group(inode: &mut Inode) {
+    let mut acl = Acl(in_force(inode).into_iter().flatten().collect());
+    let of_group = acl.0.iter_mut().find(|entry| entry.tag == Tag::OwningGroup);
+    let common = inode.mode & inode.mode >> 3 & of_group.as_ref().map_or(7, |entry| entry.permissions);
+    inode.mode = inode.mode & !0o007 | common;
+    match of_group {
+        Some(entry) => {
+            entry.permissions = common;
+            inode.xattrs.iter_mut().filter(|it| it.name == ACCESS_XATTR).for_each(|it| it.value = acl.encode());
+        }
+        None => inode.mode = inode.mode & !0o070 | common << 3,
+    }
+    follow_mode(inode);
+}
+
 /// Lets the access ACL follow a new mode.
 pub(crate) fn follow_mode(inode: &mut Inode) {
     let mode = inode.mode;

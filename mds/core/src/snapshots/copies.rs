@@ -127,7 +127,7 @@ pub fn copy_for(takers: &[Taker], mut inode: Inode) -> Option<Inode> {
                 return None;
             }
             if taker.narrows_modes && inode.gid != who.gid {
-                narrow_for_new_group(&mut inode);
+                crate::acl::narrow_for_new_group(&mut inode);
             }
             inode.uid = who.uid;
             inode.gid = who.gid;
@@ -147,13 +147,6 @@ pub fn copy_for(takers: &[Taker], mut inode: Inode) -> Option<Inode> {
         }
     }
     Some(inode)
-}
-
-/// Leaves the group and the others only the permissions that both have. With a new group, users change between the two.
-fn narrow_for_new_group(inode: &mut Inode) {
-    let common = inode.mode >> 3 & inode.mode & 0o7;
-    inode.mode = inode.mode & !0o077 | common << 3 | common;
-    crate::acl::follow_mode(inode);
 }
 
 /// Returns the ways in which the copy for a taker is no substitute for an inode (R153).

@@ -79,6 +79,17 @@ fn r106_a_taker_gets_its_own_entries_and_gives_its_group_nothing() {
 }
 
 #[test]
+fn r106_the_users_of_an_acl_keep_their_permissions_under_a_new_group() {
+    let with_acl = |owner, text| InodeRecord {
+        xattrs: vec![Xattr { name: ACCESS.into(), value: acl(text) }],
+        ..inode(Directory, owner)
+    };
+    let taker = Taker { takes_ownership: true, narrows_modes: true, ..member() };
+    let copy = copy_for(&[taker], with_acl((1, 0, 0o750), "u::7 u:77:5 g::5 m::5 o::0"));
+    assert_eq!(copy, Some(with_acl((1, 1, 0o750), "u::7 u:77:5 g::0 m::5 o::0")));
+}
+
+#[test]
 fn r153_a_copy_harms_what_it_drops_or_takes_from_others() {
     use CloneHarm::{Dropped, Taken, Unremovable};
     let only_self = Taker { squashes_all: true, ..member() };

@@ -82,6 +82,22 @@ impl Node {
         self.store_access_acl(&acl);
     }
 
+    /// Lets nobody gain a permission when the node gets another group.
+    pub(super) fn narrow_for_new_group(&mut self) {
+        let mut common = self.mode & self.mode >> 3 & 7;
+        match self.acl(ACCESS).filter(|_| self.mode & 0o070 != 0) {
+            Some(mut acl) => {
+                let of_group = acl.iter_mut().find(|entry| entry.tag == Tag::OwningGroup).unwrap();
+                of_group.permissions &= common;
+                common = of_group.permissions;
+                self.store_access_acl(&acl);
+            }
+            None => self.mode &= !0o070 | common << 3,
+        }
+        self.mode &= !0o007 | common;
+        self.copy_mode_to_acl();
+    }
+
     /// Applies the default ACL of the directory to a new node.
     pub(super) fn inherit_acl(&mut self, dir: &Node) {
         let Some(acl) = dir.acl(DEFAULT).filter(|_| self.kind != FileKind::Symlink) else { return };

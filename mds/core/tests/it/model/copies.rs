@@ -112,8 +112,7 @@ impl Model {
         node.first_source = node.first_source.or(Some(source)).filter(|_| !is_dir);
         node.was_linked |= !is_dir && snapshot.node(source).nlink > 1;
         if takes_over && node.gid != uid {
-            node.mode &= !0o077 | ((node.mode >> 3 & node.mode & 7) * 0o011);
-            node.copy_mode_to_acl();
+            node.narrow_for_new_group();
         }
         // A program keeps its privileges only in an exact copy by root, or if they are those of the caller.
         let is_own = uid == node.uid && (node.mode & 0o2000 == 0 || uid == node.gid);
