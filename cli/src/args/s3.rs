@@ -52,7 +52,7 @@ pub struct S3ServeArgs {
     /// Address for clients.
     #[arg(long, value_name = "HOST[:PORT]", default_value = DEFAULT_ADDRESS, value_parser = parse_address)]
     pub listen: SocketAddr,
-    /// A host name of the gateway. Clients may then name a bucket as BUCKET.NAME too. Repeat it for several names.
+    /// A host name of the gateway. Clients may then name a bucket as BUCKET.NAME too. Repeat it for each of its names.
     #[arg(long, value_name = "NAME", value_parser = parse_domain)]
     pub domain: Vec<String>,
     /// PEM file with a key and its certificates. Clients and metrics then use TLS.

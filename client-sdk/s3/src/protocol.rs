@@ -127,7 +127,8 @@ impl S3Access for Handlers {
         let operation = calls::OPERATIONS.iter().find(|it| **it == asked).ok_or_else(|| guard::unsupported(asked))?;
         let exchange = cx.extensions_mut().get::<Arc<Exchange>>().cloned().ok_or_else(guard::unsigned)?;
         let (_, user) = exchange.admitted.get_or_init(|| (operation, user));
-        self.hosts.check(guard::text(cx.headers(), "host").unwrap_or_default(), user, &self.store).await?;
+        let created = cx.s3_path().as_bucket().filter(|_| *operation == "CreateBucket");
+        self.hosts.check(guard::text(cx.headers(), "host").unwrap_or_default(), created, user, &self.store).await?;
         hosts::check_call(operation, cx.uri())?;
         let document = Document::admit(operation, cx.headers(), &self.documents).await?;
         *exchange.document.lock() = document;
@@ -138,6 +139,7 @@ impl S3Access for Handlers {
 /// See the [module](self).
 pub(crate) struct Service {
     library: S3Service,
+    hosts: Hosts,
     documents: Memory,
     chunks: Memory,
     durations: HistogramVec,
@@ -157,11 +159,13 @@ impl Service {
         config.xml_max_body_size = documents::MAX_BYTES as usize;
         let mut builder = S3ServiceBuilder::new(handlers.clone());
         builder.set_config(Arc::new(StaticConfigProvider::new(config.into())));
-        builder.set_host(handlers.hosts.clone());
+        let hosts = handlers.hosts.clone();
+        builder.set_host(hosts.clone());
         builder.set_auth(handlers.clone());
         builder.set_access(handlers);
         Self {
             library: builder.build(),
+            hosts,
             documents,
             chunks: Memory::new(request_body::BUDGET_BYTES.max(half_budget)),
             durations: metrics.histograms("request_duration_seconds", "Time until the head of an answer.", "operation"),
@@ -254,6 +258,9 @@ impl Service {
         head.extensions.insert(Arc::clone(exchange));
         let calling = async move {
             guard::check(&head)?;
+            if self.hosts.lacks_bucket(&head) {
+                return Err(Code::InvalidRequest.because(format!("the path names no bucket: {}", hosts::CURE)));
+            }
             self.library
                 .call(Request::from_parts(head, body))
                 .await

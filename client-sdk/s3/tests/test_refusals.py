@@ -175,7 +175,7 @@ def test_a_bucket_in_the_host_name_is_served_or_refused(cluster, gateway, bucket
     bucket.put("index.html")
     named = cluster.serve("named", "--domain=s3.test")
     host = {"host": f"{bucket.name}.s3.test:7280"}
-    for method, path in [("GET", "/?list-type=2"), ("GET", "/"), ("PUT", f"/{other}/key"), ("PUT", "/x.lock")]:
+    for method, path in [("GET", "/?list-type=2"), ("GET", "/"), ("PUT", "/"), ("PUT", f"/{other}/key"), ("PUT", "/x.lock")]:
         assert gateway.call(method, path, headers=host) == "InvalidRequest"
     assert gateway.call("GET", "/?list-type=2", headers={"host": "missing.s3.test"}) == "InvalidRequest"
     assert b"index.html" in gateway.call("GET", f"/{bucket.name}", headers={"host": "gateway.s3.test"})
@@ -183,5 +183,7 @@ def test_a_bucket_in_the_host_name_is_served_or_refused(cluster, gateway, bucket
     assert b"index.html" in named.call("GET", f"/{bucket.name}", headers={"host": "s3.test"})
     assert named.call("PUT", f"/{other}/key", headers=host) == b""
     assert named.call("GET", "/", headers={"host": "missing.s3.test"}) == "NoSuchBucket"
+    assert named.call("PUT", f"/{other}/key", headers={"host": "missing.other.test"}) == "InvalidRequest"
+    assert gateway.call("PUT", "/gateway", headers={"host": "gateway.s3.test"}) == "InvalidRequest"
     assert bucket.listed() == [f"{other}/key", "index.html"]
     cluster.kill("named")

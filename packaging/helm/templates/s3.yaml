@@ -39,8 +39,11 @@ spec:
             - {{ $s3.root | default "/buckets" | quote }}
             - {{ print "--mons=" (include "pando.mons" .) | quote }}
             - --keys=/keys
-            {{- range $s3.domains }}
+            {{- with $s3.domains }}
+            {{- $service := print $.Release.Name "-s3." $.Release.Namespace }}
+            {{- range concat . (list $service (print $service ".svc") (print $service ".svc.cluster.local")) }}
             - {{ print "--domain=" . | quote }}
+            {{- end }}
             {{- end }}
             - --listen=0.0.0.0:7280
             - --http=0.0.0.0:7281

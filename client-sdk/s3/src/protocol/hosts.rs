@@ -5,7 +5,8 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Uri;
+use http::request::Parts;
+use http::{Method, Uri};
 use lru::LruCache;
 use parking_lot::Mutex;
 use s3s::S3Result;
@@ -21,7 +22,7 @@ use crate::users::User;
 const PLAIN_TIME: Duration = Duration::from_secs(1);
 const MAX_PLAIN_NAMES: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
 const PARAMETERS_OF_LIST_BUCKETS: [&str; 5] = ["bucket-region", "continuation-token", "max-buckets", "prefix", "x-id"];
-const CURE: &str = "set the client to path style, or give the gateway its name with `--domain`";
+pub(super) const CURE: &str = "set the client to path style, or give the gateway its name with `--domain`";
 
 /// The host names of a gateway.
 #[derive(Clone)]
@@ -32,7 +33,7 @@ pub(super) struct Hosts {
     plain: Arc<Mutex<LruCache<(String, String), Instant>>>,
 }
 
-/// What a `Host` header says.
+/// The meaning of a `Host` header.
 #[derive(Debug, PartialEq, Eq)]
 enum Host {
     /// An address, or a name of the gateway.
@@ -61,11 +62,27 @@ impl Hosts {
         }
     }
 
-    /// Refuses an unknown host name that starts with a bucket: its path may be a key, or a bucket and a key.
-    pub async fn check(&self, header: &str, user: &User, store: &Store) -> Result<()> {
+    /// Returns true for a request that makes sense only with a bucket in its host name, which the gateway does not know.
+    pub fn lacks_bucket(&self, head: &Parts) -> bool {
+        let host = self.parse(guard::text(&head.headers, "host").unwrap_or_default());
+        head.uri.path() == "/"
+            && head.method != Method::GET
+            && matches!(host, Host::Unknown(name) if name.contains('.'))
+    }
+
+    /// Refuses an unknown host name that may start with a bucket: its path may be a key, or a bucket and a key. `created` is
+    /// the bucket that the request would create.
+    pub async fn check(&self, header: &str, created: Option<&str>, user: &User, store: &Store) -> Result<()> {
         let Host::Unknown(name) = self.parse(header) else { return Ok(()) };
         let starts = name.match_indices('.').map(|(at, _)| &name[..at]);
         let starts = Vec::from_iter(starts.filter(|start| is_bucket_name(start)));
+        if !self.domains.is_empty() && !starts.is_empty() {
+            return Err(Code::InvalidRequest.because("this is no host name of the gateway: add it with `--domain`"));
+        }
+        if created.is_some_and(|bucket| starts.contains(&bucket)) {
+            let text = "the host name starts with this bucket, so the gateway would refuse all further requests";
+            return Err(Code::InvalidRequest.because(format!("{text}: give the gateway its name with `--domain`")));
+        }
         let key = (user.name.clone(), name.clone());
         if starts.is_empty() || self.plain.lock().get(&key).is_some_and(|since| since.elapsed() < PLAIN_TIME) {
             return Ok(());
