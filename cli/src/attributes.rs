@@ -43,7 +43,7 @@ impl Attributes {
         let nanos = |seconds: i64, nanos| seconds.saturating_mul(NANOS_PER_SECOND).saturating_add(nanos);
         let times = Some([nanos(found.atime(), found.atime_nsec()), nanos(found.mtime(), found.mtime_nsec())]);
         let mode = found.mode() & 0o7777;
-        Self(copy::Attributes { kind, mode, uid: found.uid(), gid: found.gid(), times, xattrs: Vec::new() })
+        Self(copy::Attributes { kind, mode, uid: found.uid(), gid: found.gid(), times, ..Default::default() })
     }
 
     /// Takes the attributes of an open file or directory on this machine, with its ACLs.

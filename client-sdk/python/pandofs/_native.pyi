@@ -11,6 +11,7 @@ __all__ = [
     "after_fork_in_parent",
     "before_fork",
     "choose_cluster",
+    "without_zeros",
 ]
 
 VERSION: str

@@ -343,7 +343,7 @@ def test_a_copy_keeps_holes_and_gets_no_privileges(cluster, fs, top, tmp_path):
     for name in ("copy", "put"):
         [found] = cluster.pando("stat", f"{top}/{name}")
         assert (found["mode"] & 0o6000, found["size"]) == (0, 50 << 20)
-        assert cluster.pando("du", f"{top}/{name}")[0]["bytes"] < 5 << 20
+    assert max(cluster.pando("run", top, "--at", tmp_path, "--", "stat", "--format=%b", "copy", "put")) < 10_000
     got = (tmp_path / "got").stat()
     assert (got.st_mode & 0o6000, got.st_size) == (0, 50 << 20)
     assert got.st_blocks < 10_000

@@ -1,7 +1,7 @@
 //! The attributes that a copy gets. This file decides, and makes no call.
 //!
-//! The privileges of a file are those of its owner and its group, and so are its permissions. A copy that has another owner
-//! or group must not pass them on.
+//! The privileges of a file are those of its owner and its group. A copy that has another owner or group must not pass
+//! them on.
 
 use pando_proto::acl::{self, Acl, Tag};
 use pando_proto::mds::{Attr, FileKind, Xattr};
@@ -28,6 +28,9 @@ pub struct Attributes {
     pub times: Option<[i64; 2]>,
     /// The extended attributes that the copy gets, with the ACLs.
     pub xattrs: Vec<Xattr>,
+    /// If the copy gets another group, that has only the permissions of all other users. Otherwise it has those of the
+    /// original's group, as with `cp -p`.
+    pub hides_from_new_group: bool,
 }
 
 /// One way to give a copy its attributes.
@@ -51,7 +54,7 @@ impl Attributes {
     /// Takes the attributes of an inode in the cluster.
     pub fn of(attr: &Attr, xattrs: Vec<Xattr>) -> Self {
         let Attr { mode, uid, gid, atime, mtime, .. } = *attr;
-        Self { kind: attr.kind(), mode, uid, gid, times: Some([atime, mtime]), xattrs }
+        Self { kind: attr.kind(), mode, uid, gid, times: Some([atime, mtime]), xattrs, hides_from_new_group: false }
     }
 
     /// Takes an ACL of an original whose mode is from stat(2), and so has the mask in the place of the group.
@@ -101,11 +104,13 @@ impl Attributes {
             Attempt { uid: None, mode: has_mode.then(|| self.plain_mode(None, None)), ..exact.clone() };
         with_group.xattrs.retain(|xattr| xattr.name != CAPABILITY_XATTR);
 
-        // The new group gets no more than all other users.
-        let narrow = |mode: u32| mode & !SETGID_BIT & (!GROUP_BITS | mode << 3);
-        let mut with_neither = Attempt { gid: None, mode: with_group.mode.map(narrow), ..with_group.clone() };
-        for xattr in with_neither.xattrs.iter_mut().filter(|xattr| xattr.name == acl::ACCESS_XATTR) {
-            xattr.value = with_narrowed_group(&xattr.value).encode();
+        let mode = with_group.mode.map(|mode| mode & !SETGID_BIT);
+        let mut with_neither = Attempt { gid: None, mode, ..with_group.clone() };
+        if self.hides_from_new_group {
+            with_neither.mode = mode.map(|mode| mode & (!GROUP_BITS | mode << 3));
+            for xattr in with_neither.xattrs.iter_mut().filter(|xattr| xattr.name == acl::ACCESS_XATTR) {
+                xattr.value = with_narrowed_group(&xattr.value).encode();
+            }
         }
         [exact, with_group, with_neither]
     }
@@ -126,7 +131,7 @@ mod tests {
     use super::*;
 
     fn original(kind: FileKind, mode: u32) -> Attributes {
-        Attributes { kind, mode, uid: 7, gid: 8, ..Attributes::default() }
+        Attributes { kind, mode, uid: 7, gid: 8, hides_from_new_group: true, ..Attributes::default() }
     }
 
     #[test]
@@ -142,6 +147,8 @@ mod tests {
         let modes = |kind, mode| original(kind, mode).attempts().map(|attempt| attempt.mode);
         assert_eq!(modes(FileKind::File, 0o6774), [0o6774, 0o774, 0o744].map(Some));
         assert_eq!(modes(FileKind::Directory, 0o3770), [0o3770, 0o3770, 0o1700].map(Some));
+        let as_cp = Attributes { hides_from_new_group: false, ..original(FileKind::File, 0o6774) };
+        assert_eq!(as_cp.attempts()[2].mode, Some(0o774));
         assert_eq!(modes(FileKind::Symlink, 0o777), [None; 3]);
     }
 

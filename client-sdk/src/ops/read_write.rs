@@ -244,6 +244,13 @@ impl Client {
         }
         // A truncate also purges objects up to the size that this open was granted, so a new file is left as it is.
         let before = copy.metadata().await?;
+        // Root's writes keep the privileges of the earlier content. Those of users who may not change the mode end them.
+        let harmless = Attributes::of(before.as_proto(), Vec::new()).plain_mode(None, None);
+        if harmless != before.mode() {
+            copy.set_permissions(harmless)
+                .await
+                .or_else(|error| if error.errno() == Errno::EPERM { Ok(()) } else { Err(error) })?;
+        }
         if !before.is_empty() {
             copy.set_len(0).await?;
         }

@@ -290,7 +290,6 @@ impl StagedFile {
     }
 }
 
-/// Gives a new file the owner of the one that it replaces, if the user may.
 /// Gives a file the owner and the mode of the one that it replaces, as far as the user may.
 async fn take_attributes(file: &mut File, before: &Attributes) -> Result<()> {
     let made = file.last_metadata()?;

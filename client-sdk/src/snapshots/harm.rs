@@ -34,7 +34,11 @@ impl Harmed {
     pub fn into_error(self, action: &str) -> Error {
         let path = shown(Path::new(".").join(&self.path).as_os_str().as_encoded_bytes());
         let path = path.trim_start_matches("./");
-        let entry = if self.is_hidden { format!("entries of `{path}/`") } else { format!("`{path}`") };
+        let entry = if self.is_hidden {
+            format!("entries of `{}/`", if path.is_empty() { "." } else { path })
+        } else {
+            format!("`{path}`")
+        };
         let fault = match self.harm {
             CloneHarm::Taken => format!("would take {entry} from another user or group"),
             CloneHarm::Unremovable => format!("would leave an old copy of {entry}, which this user may not empty"),
@@ -121,8 +125,11 @@ impl<'a> HarmSearch<'a> {
         let mut subdirs = Vec::new();
         let mut listing = dir.read_dir_with(ReadDirOptions { metadata: true, ..Default::default() }).await?;
         while let Some(entry) = listing.next_entry().await? {
-            let found = entry.metadata().ok_or_else(|| Error::posix(Errno::EACCES))?;
             let path = path.join(entry.file_name());
+            // The entry may be a hard link whose first name is outside of the user's rights (R122).
+            let Some(found) = entry.metadata() else {
+                return Ok(Err(Harmed { path, harm: CloneHarm::Dropped, is_hidden: false }));
+            };
             if let Some(harm) = self.harm_to(&dir.entry(&entry.file_name())?, found).await? {
                 return Ok(Err(Harmed { path, harm, is_hidden: false }));
             }

@@ -17,7 +17,8 @@ use crate::{Client, Error, Result, Snapshot};
 
 /// The comparisons after which a promotion gives up, if something touches the base each time.
 const MAX_COMPARISONS: usize = 5;
-/// The longest wait for an index that a promotion can do without.
+/// The longest waits for the indexes of the base and of the result. A promotion can do without both.
+const BASE_INDEX_WAIT: Duration = Duration::from_secs(60);
 const INDEX_WAIT: Duration = Duration::from_secs(5);
 
 /// The result of a promotion.
@@ -67,12 +68,12 @@ impl Client {
 
     /// Refuses a rollback that would lose something of the snapshot, or something that its undo could not bring back.
     async fn check_rollback(&self, dir: &Path, number: u32) -> Result<()> {
-        let of_snapshot = HarmSearch::new(self, false, &[CloneHarm::Dropped, CloneHarm::Taken]);
-        if of_snapshot.is_needless(&check(&path_of_snapshot(dir, number))?).await? {
+        let search = HarmSearch::new(self, false, &[CloneHarm::Dropped, CloneHarm::Taken]);
+        if search.is_needless(&check(&path_of_snapshot(dir, number))?).await? {
             return Ok(());
         }
-        let harmed = match of_snapshot.in_snapshot(self, dir, number).await? {
-            None => HarmSearch::new(self, false, &[CloneHarm::Dropped]).in_tree(dir).await?,
+        let harmed = match search.in_snapshot(self, dir, number).await? {
+            None => search.in_tree(dir).await?,
             harmed => harmed,
         };
         harmed.map_or(Ok(()), |harmed| Err(harmed.into_error("the rollback")))
@@ -180,8 +181,11 @@ impl Client {
         let map = self.map();
         let limits = map.quotas_over(subtree).map(|(_, above)| above.quota.snapshots);
         let max = max_generations(limits.filter(|limit| *limit > 0).min());
-        let costs = self.await_summary(&check(source)?, INDEX_WAIT).await?.copy_costs;
-        match first_to_merge(&costs, max) {
+        let summary = self.await_summary(&check(source)?, BASE_INDEX_WAIT).await?;
+        if !summary.is_indexed && map.supports(Feature::TreeSummaries) {
+            return Err(Error::with_message(Errno::ETIMEDOUT, "the snapshot of the base has no index yet"));
+        }
+        match first_to_merge(&summary.copy_costs, max) {
             Some(oldest) => self.finish_generations(tree, oldest, || {}).await.map(drop),
             None => Ok(()),
         }

@@ -189,8 +189,8 @@ async fn copy_large(place: &Place, entry: &Entry, content: mds::TrashEntry, to: 
         None if entry.is_copy_of_living => LivingInode::of(place, entry).copy_to(&file, attr.size).await?,
         None => {
             let placement = check_placement(content.placement)?;
-            copy_data(&SavedData { file: &SavedFile { place, entry }, attr, placement }, &file, Pieces::default())
-                .await?;
+            let pieces = Pieces { bytes: placement.object_size, ..Pieces::default() };
+            copy_data(&SavedData { file: &SavedFile { place, entry }, attr, placement }, &file, pieces).await?;
         }
     }
     let has_owner = set_attributes(client, &inode, &attr, &content.xattrs).await?;
@@ -206,5 +206,7 @@ pub(super) async fn prepare(client: &Client, inode: &Checked, created: &Metadata
 
 /// Gives a copy the attributes of its original. Returns false if the caller may not give it to the old owner.
 pub(super) async fn set_attributes(client: &Client, inode: &Checked, attr: &Attr, xattrs: &[Xattr]) -> Result<bool> {
-    Target::new(client, inode).set_allowed(&Attributes::of(attr, xattrs.to_vec())).await
+    // The caller may restore the files of others, who have not chosen the new group.
+    let wanted = Attributes { hides_from_new_group: true, ..Attributes::of(attr, xattrs.to_vec()) };
+    Target::new(client, inode).set_allowed(&wanted).await
 }

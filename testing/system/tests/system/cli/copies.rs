@@ -38,7 +38,7 @@ fn r155_a_copy_keeps_holes_and_gets_privileges_only_with_their_owner() {
         ("pando get -rp /d/.snapshots/v1 local/copy", "local/copy/program", "7:8 6775 acl"),
         ("as_user ./pando get -p /d/program local/copy", "local/copy", "1234:1234 775 acl"),
         ("pando clone /d/.snapshots/v1/program /d/copy", "m/d/copy", EXACT),
-        ("other clone --own /d/.snapshots/v1/program /d/copy", "m/d/copy", "9:9 755 acl"),
+        ("other clone --own /d/.snapshots/v1/program /d/copy", "m/d/copy", "9:9 775 acl"),
         ("pando mirror run /d pando://$PANDO_MONS/mirror", "m/mirror/program", EXACT),
         ("pando trash on /d; pando rm /d/program; pando trash restore /d/program --to /d/copy", "m/d/copy", EXACT),
         ("other trash restore /d/program --to /d/copy", "m/d/copy", "9:9 775 acl"),
@@ -46,4 +46,14 @@ fn r155_a_copy_keeps_holes_and_gets_privileges_only_with_their_owner() {
     let rows =
         table.map(|(command, copy, facts)| format!("{command}; check {copy} '{facts}'; rm -rf m/d/copy local/copy\n"));
     run_script(&format!("{ORIGINALS}{}", rows.concat()));
+}
+
+#[test]
+fn r155_a_failed_copy_leaves_no_foreign_bytes_in_a_setuid_program() {
+    run_script(
+        r#"start_cluster; pando mkdir /bin; echo old | pando put - /bin/program; pando chmod 4755 /bin/program
+        head -c 30M /dev/urandom | pando put - /large; pando quota set /bin --bytes 1M
+        is_refused() { pando chmod 4755 /bin/program; says quota pando cp /large /bin/program; }
+        wait_for is_refused; pando --json stat /bin/program | grep '"mode":493,'"#,
+    );
 }

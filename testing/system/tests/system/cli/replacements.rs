@@ -15,7 +15,8 @@ fn r153_a_rollback_that_would_drop_or_take_an_entry_changes_nothing() {
           pando chown $2 /project/a/b/file; pando chmod $3 /project/a/b/file; pando snapshot create /project v$((++n))
           pando --json find /project >before; says "$4 .a/b/file" as $1 snapshot rollback /project v$n; pando --json find /project | diff before -
         }
-        refuses ann 1002:50 664 take; refuses ann 1001:60 640 take; refuses squashed 0:0 600 lose; refuses ann 1002:50 600 lose
+        refuses ann 1002:50 664 take; says 'take .a/b/file' as ann snapshot rollback /project empty
+        refuses ann 1001:60 640 take; refuses squashed 0:0 600 lose; refuses ann 1002:50 600 lose
         # The undo could not bring the file back.
         says 'lose .a/b/file' as ann snapshot rollback /project empty
         # A directory hides the entry from the user.
@@ -23,7 +24,7 @@ fn r153_a_rollback_that_would_drop_or_take_an_entry_changes_nothing() {
         says 'lose .a' as ann snapshot rollback /project hidden
         # A hard link has its first name outside of the team's rights.
         echo text | pando put - /outside; pando ln /outside /project/link; pando snapshot create /project linked
-        says 'would lose' as team snapshot rollback /project linked
+        for name in linked v4; do says 'would lose' as team snapshot rollback /project $name; done
         pando snapshot ls /project | fails grep before-rollback
         pando rm /project/link; as team snapshot rollback /project v4; pando --json stat /project/a/b/file | grep '"uid":1002'"#);
 }
