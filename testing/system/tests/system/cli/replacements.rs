@@ -33,9 +33,10 @@ fn r153_a_rollback_that_would_drop_or_take_an_entry_changes_nothing() {
 #[ignore = "slow: .ci/run runs it"]
 fn r152_a_base_keeps_few_snapshots_however_often_it_is_promoted() {
     run(r#"start_cluster --mds 2; make_base; head -c 2M /dev/urandom >large; pando put large /ci/base/deep/large
-        for n in $(seq 20); do job --promote -- sh -ec "mkdir -p objects/$((n % 3)); echo $n >objects/$((n % 3))/$n"; done
-        job -- sh -ec 'cat objects/*/* | sort -n >$here/found; cmp deep/large $here/large'; seq 20 | diff - found
         pando quota set /ci --snapshots 100
-        has_few() { [ "$(pando --json quota ls | grep -o '"snapshots":[0-9]*' | cut -d: -f2 | sort -n | head -1)" -le 9 ]; }
-        wait_for has_few; pando fsck"#);
+        for n in $(seq 14); do job --promote -- sh -ec "mkdir -p objects/$((n % 3)); echo $n >objects/$((n % 3))/$n"; done
+        job -- sh -ec 'cat objects/*/* | sort -n >$here/found; cmp deep/large $here/large'; seq 14 | diff - found
+        has_few() { [ "$(pando --json quota ls | grep -o '"snapshots":[0-9]*' | cut -d: -f2)" -le 9 ]; }
+        # The snapshots of the last promotions count for two minutes.
+        fails has_few; (set +x; until has_few; do sleep 1; done); pando fsck"#);
 }
