@@ -30,7 +30,7 @@ fn find_directory(program: &str) -> Option<PathBuf> {
         .find(|dir| dir.join(program).is_file());
     if found.is_none() {
         assert!(std::env::var_os("PANDO_REQUIRE_SERVERS").is_none(), "`{program}` is not installed");
-        crate::skip(format_args!("`{program}`; see .ci/servers"));
+        crate::skip(format_args!("`{program}`; see .ci/lib/servers"));
     }
     found
 }

@@ -1,4 +1,4 @@
-//! `pando top`, `pando slow`, `pando console` and the HTTP port. `.ci/console` tests them with a browser and Prometheus.
+//! `pando top`, `pando slow`, `pando console` and the HTTP port. `.ci/steps/console` tests them with a browser and Prometheus.
 
 use pando_test_support::wait::wait_until;
 

@@ -15,7 +15,7 @@ breaks_alone() {
 }
 "#;
 
-/// Runs a script that needs a program of `.ci/servers`.
+/// Runs a script that needs a program of `.ci/lib/servers`.
 fn run_with(program: &str, script: &str) {
     match Command::new("sh").args(["-c", &format!("command -v {program}")]).output().unwrap().status.success() {
         true => run(&format!("{TWO_JOBS}{script}")),

@@ -1,5 +1,5 @@
 //! System calls whose implementation is in the mount itself. The rest of POSIX is covered by pjdfstest and fsx in
-//! `.ci/mount`.
+//! `.ci/steps/mount`.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
