@@ -40,8 +40,8 @@ pub(super) struct TortureArgs {
     /// Gives all daemons, mounts and clients credentials.
     #[arg(long)]
     secure: bool,
-    /// Also uses ACLs, shared copies, clones, promotions, rollbacks, a locked schedule, backups and fsck. All programs have
-    /// to be new.
+    /// Also uses ACLs, shared copies, clones, promotions, rollbacks, a locked schedule, backups, a mirror and fsck. All
+    /// programs have to be new.
     #[arg(long)]
     all_features: bool,
     /// Runs two S3 gateways and their clients beside the load. Needs curl, and a `pando` with the feature `s3`.

@@ -3,7 +3,7 @@
 //! The directory has a locked schedule, and lies under the quotas and the trash of the load. It has one *generation*.
 //! Before each fault, a mount adds a shared copy to that, a clone becomes the next generation, and the last one is removed.
 //! A further clone ends during the fault. Afterwards, the other mount, a backup and a job have to show the copies, and
-//! `fsck` has to find nothing. A base beside the generation gets [`Promotions`].
+//! `fsck` has to find nothing. A further directory has a [`Mirror`], and a base in there gets [`Promotions`].
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -14,6 +14,8 @@ use loadgen_harness::leftovers::run_tool;
 
 use super::admin::Admin;
 use super::clients::files::{self, RANKS, ROOT};
+use super::cluster::Cluster;
+use super::mirror::Mirror;
 use super::promotions::Promotions;
 use super::sandbox::child_command;
 
@@ -35,14 +37,19 @@ pub struct AllFeatures {
     local: PathBuf,
     generation: u64,
     promotions: Promotions,
+    mirror: Mirror,
 }
 
 fn top() -> String {
     format!("{ROOT}/features")
 }
 
+fn mirrored() -> String {
+    format!("{}/mirrored", top())
+}
+
 fn base() -> String {
-    format!("{}/base", top())
+    format!("{}/base", mirrored())
 }
 
 /// Runs a shell command in a directory, which may be on a mount.
@@ -53,11 +60,13 @@ pub fn run_in(dir: &Path, script: &str, argument: &Path) -> anyhow::Result<()> {
 }
 
 impl AllFeatures {
-    pub fn set_up(pando: &Path, mount_points: Vec<PathBuf>, dir: &Path) -> anyhow::Result<Self> {
+    pub fn set_up(pando: &Path, cluster: &Cluster, dir: &Path) -> anyhow::Result<Self> {
         let admin = Admin(pando.to_owned());
-        admin.run(&["mkdir", "-p", &top()])?;
+        admin.run(&["mkdir", "-p", &mirrored()])?;
         let promotions = Promotions::set_up(admin.clone(), base(), dir.join("promotions"))?;
-        let all = Self { admin, mount_points, local: dir.join("features"), generation: 0, promotions };
+        let mirror = Mirror::set_up(admin.clone(), cluster, mirrored(), dir.join("mirror"))?;
+        let mount_points = cluster.mount_points();
+        let all = Self { admin, mount_points, local: dir.join("features"), generation: 0, promotions, mirror };
         std::fs::create_dir_all(all.local.join("expected"))?;
         all.admin.run(&["mkdir", "-p", &all.path()])?;
         all.admin.run(&[
@@ -102,8 +111,9 @@ impl AllFeatures {
         self.promotions.promote()
     }
 
-    /// Begins a promotion or a rollback that meets the next fault.
+    /// Begins a round of the mirror, and a promotion or a rollback. They meet the next fault.
     pub fn attempt(&mut self) -> anyhow::Result<()> {
+        self.mirror.attempt();
         self.promotions.attempt()
     }
 
@@ -115,6 +125,7 @@ impl AllFeatures {
         self.run_jobs(&original)?;
         run_in(&self.on_mount(self.generation, &self.path()), "diff -r . \"$1\"", &expected)?;
         self.promotions.check(&self.on_mount(self.generation, &base()))?;
+        self.mirror.check(&self.on_mount(self.generation, &mirrored()))?;
         self.admin.run(&["fsck", "--quick", "--allow-holes"])
     }
 
@@ -144,6 +155,7 @@ impl AllFeatures {
     pub fn remove(&mut self) -> anyhow::Result<()> {
         self.admin.run(&["snapshot", "unlock", &top()])?;
         self.admin.run(&["snapshot", "schedule", &top(), "--off"])?;
+        self.mirror.end()?;
         self.promotions.remove()?;
         // The snapshots of the schedule expire by themselves.
         let deadline = Instant::now() + EXPIRY_TIMEOUT;
@@ -151,7 +163,9 @@ impl AllFeatures {
             ensure!(Instant::now() < deadline, "the snapshots of the schedule do not expire");
             std::thread::sleep(POLL_INTERVAL);
         }
-        while self.admin.output(&["ls", &top()])? != format!("{}\n", self.generation).as_bytes() {
+        while self.admin.output(&["ls", &top()])? != format!("{}\nmirrored\n", self.generation).as_bytes()
+            || !self.admin.output(&["ls", &mirrored()])?.is_empty()
+        {
             ensure!(Instant::now() < deadline, "a clone stays after its end");
             std::thread::sleep(POLL_INTERVAL);
         }

@@ -8,6 +8,7 @@
 //! | `history`, `journal` | decide whether the bytes of a read are right |
 //! | `monitor`, `status` | decide whether a wait, an error and an answer of `pando status` are right |
 //! | `teams`, `snapshots`, `admin` | give the load quotas, a trash, snapshots and clones, and check them |
+//! | `all_features`, `promotions`, `mirror` | add the other features, and check them after each fault |
 //! | `gateways` | run S3 clients beside the load, and check their objects |
 //!
 //! `loadgen torture` runs the test. This crate is internal to Pando: its interface may change in any release.
@@ -24,6 +25,7 @@ mod gateways;
 mod history;
 mod journal;
 mod messages;
+mod mirror;
 mod monitor;
 mod pace;
 mod programs;
@@ -67,7 +69,7 @@ pub struct Options {
     pub data: Option<PathBuf>,
     /// All processes have credentials.
     pub is_secured: bool,
-    /// ACLs, shared copies, a chain of clones, a schedule, backups and `fsck` run beside the load.
+    /// ACLs, shared copies, a chain of clones, a schedule, backups, a mirror and `fsck` run beside the load.
     pub has_all_features: bool,
     /// Two S3 gateways and their clients run beside the load.
     pub has_gateways: bool,

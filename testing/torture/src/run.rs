@@ -121,7 +121,7 @@ impl<'a> Run<'a> {
         let cluster = Cluster::start(options, dir, logs)?;
         let teams = Teams::set_up(&options.programs.admin, dir)?;
         let snapshots = Snapshots::set_up(&options.programs.admin, dir)?;
-        let set_up = || AllFeatures::set_up(&options.programs.admin, cluster.mount_points(), dir);
+        let set_up = || AllFeatures::set_up(&options.programs.admin, &cluster, dir);
         let all_features = options.has_all_features.then(set_up).transpose()?;
         let gateways = options.has_gateways.then(|| Gateways::start(options, &cluster, dir)).transpose()?;
         let mut command = child_command(std::env::current_exe()?, None);
@@ -214,7 +214,7 @@ impl<'a> Run<'a> {
             self.check_gateways()?;
             self.use_teams("trash and quota", |teams| teams.check(fills_disk))?;
             self.use_snapshots("a snapshot and its clone", Snapshots::check)?;
-            self.use_all_features("clones, backup and fsck", AllFeatures::check)?;
+            self.use_all_features("clones, backup, mirror and fsck", AllFeatures::check)?;
             let recovery = self.gateways.as_ref().map_or(Ok(()), Gateways::wait_for_recovery);
             recovery.map_err(|error| self.fail("recovery from a killed gateway", "success", format!("{error:#}")))?;
         }
