@@ -13,7 +13,9 @@ has_ended() { ! ps -o state= -p $1 | grep -v Z; }
 answers() { [[ $(getfattr -n system.pando a 2>&1) = *'not supported'* ]]; }
 crash() { local old=$(worker); kill -KILL $old; wait_for has_ended $old; wait_for answers; }
 update() { local old=$(worker); pando update-mount a "$@"; has_ended $old; }
-repeat() { (set +x; until [ -e stop ]; do eval "$1"; done) & loops+=" $!"; }
+repeat() { (set +x; until [ -e stop ]; do eval "$1"; echo >>rounds.$BASHPID; done) & loops+=" $!"; }
+# Waits until each loop has finished a further round.
+await_rounds() { rm -f rounds.*; for loop in $loops; do until [ -e rounds.$loop ]; do kill -0 $loop; sleep 0.05; done; done; }
 finish() { touch stop; for loop in $loops; do wait $loop; done; }
 # A loss stops the session of the script, and `later` runs a command in a new one.
 later() { sleep 0.05; setsid -w bash -ec "$1"; }
@@ -61,8 +63,9 @@ fn r141_readers_see_no_crash() {
         for tree in d d/.snapshots/one clone; do repeat "(cd a/$tree; md5sum --quiet -c $PWD/sums)"; done
         repeat 'dd if=a/d/large bs=1M iflag=direct status=none | cmp - b/d/large; [ $(ls a/d/flat | wc -l) = 700 ]'
         repeat 'n=$RANDOM; echo $n >b/seen/f; [ $(<a/seen/f) = $n ]; sleep 0.1'
-        for _ in $rounds; do sleep 0.6; crash; done
-        finish; pando umount a"#);
+        # Ten deaths in 5 s would end the mount.
+        for _ in $rounds; do sleep 0.6; await_rounds; crash; done
+        await_rounds; finish; pando umount a"#);
 }
 
 #[test]
@@ -71,9 +74,11 @@ fn r141_a_writer_that_succeeds_has_lost_nothing() {
     run(r#"start_cluster; start_mount a; start_mount b; make_dataset source; tar cf tree.tar -C source .
         for round in $rounds; do
           mkdir a/$round; cp source/medium a/synced$round; sync a/synced$round
-          # The end of the archive comes after the crash, so tar still runs then.
-          rm -f crashed; (head -c -20K tree.tar; wait_for test -e crashed; tail -c 20K tree.tar) | tar x -C a/$round 2>/dev/null &
-          sleep 0.$((RANDOM % 9)); crash; touch crashed
+          # The crash comes when tar has read a random part of the archive.
+          rm -f crashed begun; cut=$(((RANDOM % 9 + 1) * $(stat -c %s tree.tar) / 10))
+          (head -c $cut tree.tar; touch begun; tail -c +$((cut + 1)) tree.tar | head -c -20K; wait_for test -e crashed; tail -c 20K tree.tar) |
+            tar x -C a/$round 2>/dev/null &
+          wait_for test -e begun; crash; touch crashed
           if wait $!; then diff -r source b/$round; echo whole; else echo reported; fi
           # tar may have got its error only from close(2).
           pando update-mount a --accept-loss; sync a
