@@ -24,7 +24,7 @@ GET_PRICE = 0.0004 / 1000
 PUT_PRICE = 0.005 / 1000
 # An OSD counts its requests to the bucket once a second, and its next heartbeat takes the count to the mons.
 REPORT_SECONDS = 3.0
-CSI_PROTOS = Path(__file__).resolve().parents[3] / "client-sdk/csi/proto"
+CSI_PROTOS = Path(__file__).resolve().parents[3] / "csi/proto"
 CSI_CAPABILITY = {"mount": {}, "access_mode": {"mode": "MULTI_NODE_MULTI_WRITER"}}
 
 

@@ -459,7 +459,7 @@ fn the_authority_that_kubelet_sends_is_accepted() {
         "-authority",
         "%2Fvar%2Flib%2Fkubelet%2Fplugins_registry%2Freg.sock",
     ]);
-    command.args(["-import-path", "../../client-sdk/csi/proto", "-proto", "registration.proto"]);
+    command.args(["-import-path", "../../csi/proto", "-proto", "registration.proto"]);
     command.arg(format!("unix://{}", registration.display())).arg("pluginregistration.Registration/GetInfo");
     match command.output() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => pando_test_support::skip("grpcurl"),

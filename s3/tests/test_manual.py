@@ -12,7 +12,7 @@ import pytest
 
 from rig import MIB, PANDO, TIMEOUT, Bucket, Gateway, run, total, wait_for
 
-BLOCKS = re.findall(r"```sh\n(.*?)```", (Path(__file__).parents[3] / "docs/s3.md").read_text(), re.DOTALL)
+BLOCKS = re.findall(r"```sh\n(.*?)```", (Path(__file__).parents[2] / "docs/s3.md").read_text(), re.DOTALL)
 
 
 @pytest.fixture(scope="module")
