@@ -1,6 +1,20 @@
 //! Names and attributes that the kernel keeps while leases cover them (R43).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `names.rs`, `name_table.rs`, `pages.rs` | names and pages that the kernel keeps (R43, R44) |
+//! | `readers.rs` | the threads that may still hold a removed page (R44) |
+//! | `shrink.rs` | a file that another client has shortened (R111) |
+//! | `moved_dirs.rs` | directories that another client has moved (R112) |
+//! | `inherited_numbers.rs` | the inode numbers that a job sees (R151) |
 
+pub mod inherited_numbers;
+pub mod moved_dirs;
+pub mod name_table;
 mod names;
+pub mod pages;
+pub mod readers;
+pub mod shrink;
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,12 +28,12 @@ use pando_rpc::waiting_for;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::caller::Processes;
-use crate::moved_dirs::{MovedDirs, may_be_stand_in};
-use crate::name_table::{NAME_TIMEOUT, NameTable};
-use crate::pages::{Asker, PageUpdate, Pages};
-use crate::readers::Readers;
-use crate::shrink::{MAX_DELAY, Step};
+use crate::kernel_cache::moved_dirs::{MovedDirs, may_be_stand_in};
+use crate::kernel_cache::name_table::{NAME_TIMEOUT, NameTable};
+use crate::kernel_cache::pages::{Asker, PageUpdate, Pages};
+use crate::kernel_cache::readers::Readers;
+use crate::kernel_cache::shrink::{MAX_DELAY, Step};
+use crate::requests::caller::Processes;
 
 /// Time for which the kernel keeps attributes that a lease covers.
 const ATTRIBUTE_TIMEOUT: Duration = Duration::from_secs(3600);

@@ -19,20 +19,20 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 pub use self::take_over::TakeOver;
-use crate::call::may_write;
-use crate::crash::LOSS_MESSAGE;
-use crate::facts::{Fact, Facts};
-use crate::filesystem::MountedFilesystem;
-use crate::frame::{FRAME_DIR, MountedFrame};
+use crate::hand_over::crash::LOSS_MESSAGE;
+use crate::hand_over::facts::{Fact, Facts};
 use crate::kernel_cache::KernelCache;
+use crate::kernel_cache::name_table::NameTable;
 use crate::mount_point::{Guard, MountPoint};
 use crate::mount_table::SUBTYPE;
 use crate::mounted::{Mounted, Observer};
-use crate::name_table::NameTable;
 use crate::options::MountOptions;
-use crate::snapshot_nodes::Node;
+use crate::requests::call::may_write;
+use crate::requests::filesystem::MountedFilesystem;
+use crate::requests::spin::Spinner;
+use crate::snapshots::frame::{FRAME_DIR, MountedFrame};
 use crate::snapshots::lasting_number;
-use crate::spin::Spinner;
+use crate::snapshots::nodes::Node;
 
 /// The kernel's limits for one request, in seconds. A mount that exceeds one is aborted. 0 means no limit.
 const REQUEST_TIMEOUT_FILES: [&str; 2] =
@@ -238,7 +238,7 @@ impl Mount {
         let ended = tokio::spawn(async move {
             let names = tokio::spawn(Arc::clone(&kernel).watch_names());
             let pages = tokio::spawn(Arc::clone(&kernel).watch_pages(connection.clone()));
-            let snapshot = crate::snapshot_watch::start(&mounted);
+            let snapshot = crate::snapshots::watch::start(&mounted);
             let metrics = tokio::spawn(serve_metrics(http, mounted));
             let served = tokio::select! {
                 biased;

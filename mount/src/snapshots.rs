@@ -1,6 +1,18 @@
 //! Requests about `.snapshots` and the inodes below it (R107).
 //!
 //! These inodes have no leases. They never change, so the kernel may keep all but `.snapshots` and the names in it.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `nodes.rs`, `locks.rs` | the inodes there that the kernel has, and their locks |
+//! | `frame.rs` | the directory around the snapshot of a backup |
+//! | `watch.rs`, `unopened.rs` | the end of a mounted snapshot; its reads without an open (R135) |
+
+pub mod frame;
+pub mod locks;
+pub mod nodes;
+pub mod unopened;
+pub mod watch;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,15 +26,15 @@ use pando_proto::Ino;
 use tokio::sync::Mutex;
 
 use crate::Result;
-use crate::call::{Call, Rights, is_squashed};
-use crate::convert::{self, errno};
-use crate::data::Opened;
-use crate::frame::FRAMED_ROOT;
-use crate::listing::{Listing, MountedDirectory, Page};
+use crate::handles::listing::{Listing, MountedDirectory, Page};
 use crate::mounted::Mounted;
-use crate::names::Entry;
-use crate::snapshot_nodes::Node;
-use crate::unopened::{IS_SAFE_FOR_FILES, NO_HANDLE};
+use crate::requests::call::{Call, Rights, is_squashed};
+use crate::requests::convert::{self, errno};
+use crate::requests::data::Opened;
+use crate::requests::names::Entry;
+use crate::snapshots::frame::FRAMED_ROOT;
+use crate::snapshots::nodes::Node;
+use crate::snapshots::unopened::{IS_SAFE_FOR_FILES, NO_HANDLE};
 
 /// The time for which the kernel keeps names and attributes. It may show a removed snapshot for so long.
 const KEPT_TIME: Duration = Duration::from_secs(60);
@@ -87,7 +99,7 @@ impl Mounted {
         if self.shows_one_snapshot() && self.frame.is_none() && !self.checks_readers() && self.kernel.offers(capability)
         {
             self.unopened.is_in_use.store(true, Ordering::Relaxed);
-            self.facts.set(crate::facts::Fact::LacksOpens, true);
+            self.facts.set(crate::hand_over::facts::Fact::LacksOpens, true);
             return Err(Errno::ENOSYS);
         }
         Ok(())

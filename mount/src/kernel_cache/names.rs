@@ -17,8 +17,8 @@ use pando_client::{Cache, Caller, Coverage, Covered};
 use pando_rpc::waiting_for;
 
 use super::{KernelCache, POLL_INTERVAL};
-use crate::moved_dirs::Place;
-use crate::name_table::{NAME_TIMEOUT, Name, NameTable, Names, REPEAT_TIME, Walk};
+use crate::kernel_cache::moved_dirs::Place;
+use crate::kernel_cache::name_table::{NAME_TIMEOUT, Name, NameTable, Names, REPEAT_TIME, Walk};
 
 /// Longest time that a walk waits for the removal of a name. The caller itself may hold the lock of its directory.
 const REMOVAL_WAIT: Duration = Duration::from_millis(250);

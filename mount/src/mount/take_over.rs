@@ -11,15 +11,15 @@ use pando_client::Reason;
 use pando_notes::{Kind, Notes};
 
 use super::{Mount, MountError, Setup, config, find_root, repeat_while_away, session_builder};
-use crate::caller::Processes;
-use crate::crash::fail_requests;
-use crate::device::{self, Handshake};
-use crate::facts::{Fact, Facts, time_since_boot};
-use crate::filesystem::MountedFilesystem;
-use crate::kept::KeptMount;
+use crate::hand_over::crash::fail_requests;
+use crate::hand_over::device::{self, Handshake};
+use crate::hand_over::facts::{Fact, Facts, time_since_boot};
+use crate::hand_over::kept::KeptMount;
 use crate::kernel_cache::FORGETTING_TIME;
 use crate::mount_point::MountPoint;
 use crate::options::MountOptions;
+use crate::requests::caller::Processes;
+use crate::requests::filesystem::MountedFilesystem;
 
 /// A request without a note has an id within this distance of the last one. Those beyond it fail at the next request.
 const ID_DISTANCE: u64 = 4096;
@@ -71,7 +71,7 @@ impl Mount {
     /// The text says why the mount goes on instead.
     pub fn park(&self) -> impl Future<Output = Result<(), String>> + use<> {
         let mounted = self.mounted.upgrade();
-        async move { crate::park::park(mounted.ok_or("the mount has ended")?).await }
+        async move { crate::hand_over::park::park(mounted.ok_or("the mount has ended")?).await }
     }
 
     /// Checks that this process could serve a mount that runs with the options `before`. The call does not disturb it.

@@ -1,0 +1,214 @@
+//! The calls that fail because an earlier process of the mount has died (R141).
+//!
+//! Nobody knows which programs rely on a lost change. So a loss *stops* all sessions (setsid(2)) that existed at that time,
+//! with all programs that they start later. A stopped program changes nothing, and does not list a directory that has lost
+//! entries. A file that has lost changes is *damaged*, and no program can use its content.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroUsize;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use fuser::{Errno, FileHandle, RequestId};
+use lru::LruCache;
+use pando_notes::{Kind, Note, Notes};
+use parking_lot::Mutex;
+
+use crate::hand_over::device;
+use crate::mounted::Mounted;
+use crate::requests::call::{Call, Rights};
+use crate::requests::caller::Processes;
+use crate::{Result, snapshots};
+
+/// The text for the log, and for the end of the mount.
+pub const LOSS_MESSAGE: &str = "the process of the mount has died with unsent changes: its log names the files";
+/// So many threads are remembered as those of later programs, for so long. The kernel may use their numbers again.
+const MAX_LATER_THREADS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
+const VERDICT_TIME: Duration = Duration::from_secs(1);
+
+/// A crash that has lost changes.
+pub struct Loss {
+    /// The time of the last request before the crash, since the boot.
+    time: Duration,
+    /// The sessions that are stopped.
+    sessions: BTreeSet<u32>,
+    later_threads: Mutex<LruCache<u32, Instant>>,
+    /// The damaged inodes, which may also be directories.
+    damaged: Mutex<BTreeMap<u64, Note>>,
+    _note: Note,
+}
+
+impl Loss {
+    pub fn new(time: Duration, sessions: BTreeSet<u32>, notes: &Notes) -> Self {
+        let table = pando_notes::table(sessions.iter().map(|session| [u64::from(*session)]));
+        let note = notes.add_with(Kind::Loss, &[time.as_nanos() as u64], &table);
+        let later_threads = Mutex::new(LruCache::new(MAX_LATER_THREADS));
+        Self { time, sessions, later_threads, damaged: Mutex::default(), _note: note }
+    }
+
+    /// Marks an inode as damaged. Returns false if it was so already.
+    pub fn add_damaged(&self, ino: u64, notes: &Notes) -> bool {
+        self.damaged.lock().insert(ino, notes.add(Kind::Damaged, &[ino])).is_none()
+    }
+
+    /// Returns true unless both the process of a thread and its session have surely begun after the crash.
+    fn stops(&self, processes: &Processes, thread: u32) -> bool {
+        if self.later_threads.lock().get(&thread).is_some_and(|time| time.elapsed() < VERDICT_TIME) {
+            return false;
+        }
+        if !processes.shows(thread) {
+            return true;
+        }
+        // The thread that has submitted an asynchronous write may have ended. Its open file decides then.
+        let Some(session) = processes.session_of(thread) else { return false };
+        let is_later = processes.start_of(thread).is_some_and(|start| start > self.time) && !self.has_session(session);
+        if is_later {
+            self.later_threads.lock().put(thread, Instant::now());
+        }
+        !is_later
+    }
+
+    fn has_session(&self, session: u32) -> bool {
+        // All sessions from outside of the PID namespace have the id 0.
+        session == 0 || self.sessions.contains(&session)
+    }
+}
+
+/// The consequences of earlier crashes.
+#[derive(Default)]
+pub struct Aftermath {
+    pub loss: Option<Loss>,
+    /// The files without a name that have lost writes. `/proc` lets programs open them again.
+    pub lost_contents: BTreeSet<u64>,
+    /// One of the requests that the kernel sends again may be the cause, so they all fail.
+    pub fails_repeats: bool,
+    /// On a kernel without the resend: the id from which on requests may lack an answer, until the first new one. Else 0.
+    pub unanswered_from: AtomicU64,
+}
+
+impl Mounted {
+    /// Checks a request before its work. Writes check themselves, because those of pages have no program.
+    pub fn check_after_crash(&self, operation: &str, id: RequestId, thread: u32, ino: u64) -> Result<()> {
+        let unanswered_from = self.aftermath.unanswered_from.load(Ordering::Relaxed);
+        if unanswered_from != 0 {
+            self.aftermath.unanswered_from.store(0, Ordering::Relaxed);
+            self.fail_unanswered(unanswered_from..id.0);
+        }
+        if device::is_resent(id) {
+            self.undo_open(FileHandle(device::first_id(id)));
+            // Nobody would repeat these requests, so a failure would keep locks, or lose pages.
+            let is_needed = matches!(operation, "release" | "releasedir" | "flush" | "setlk" | "flock" | "write");
+            if self.aftermath.fails_repeats && !is_needed {
+                // EIO would detach mounts (see `fail_requests`), and after EINTR the program would repeat the lookup.
+                return Err(if operation == "lookup" { Errno::ENOMEM } else { Errno::EIO });
+            }
+        }
+        match operation {
+            "fsyncdir" | "syncfs" => self.check_program(thread),
+            "fsync" => self.check_program(thread).and(self.check_damage(ino)),
+            "opendir" | "readdir" if self.is_damaged(ino) => self.check_program(thread),
+            "read" | "lseek" => self.check_damage(ino),
+            "copy_file_range" => self.check_write(id, thread, ino).inspect_err(|_| self.note_unfinished(ino)),
+            // `Call::fallocate` and `Call::unlink` know the file.
+            "fallocate" => Ok(()),
+            "unlink" => self.begin_change(id),
+            _ if snapshots::is_change(operation) => self.begin_change(id).and_then(|()| self.check_program(thread)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Counts a change, and refuses one that may have been done already.
+    fn begin_change(&self, id: RequestId) -> Result<()> {
+        self.change_count.fetch_add(1, Ordering::Relaxed);
+        if device::is_resent(id) { Err(Errno::EIO) } else { Ok(()) }
+    }
+
+    /// Refuses a write that may have been done already, or that may build on lost changes.
+    pub fn check_write(&self, id: RequestId, thread: u32, ino: u64) -> Result<()> {
+        self.begin_change(id)?;
+        self.check_program(thread)?;
+        self.check_damage(ino)
+    }
+
+    /// Marks a file as damaged whose program cannot finish it. That program may remove it then.
+    fn note_unfinished(&self, ino: u64) {
+        if self.aftermath.loss.as_ref().is_some_and(|loss| loss.add_damaged(ino, &self.notes)) {
+            tracing::error!(ino, "a program could not finish a file after the loss, so that gives EIO too: check it");
+        }
+    }
+
+    /// Refuses each use of a file without a name that has lost writes.
+    pub fn check_content(&self, ino: u64) -> Result<()> {
+        if self.aftermath.lost_contents.contains(&ino) { Err(Errno::EIO) } else { Ok(()) }
+    }
+
+    pub fn is_damaged(&self, ino: u64) -> bool {
+        self.aftermath.loss.as_ref().is_some_and(|loss| loss.damaged.lock().contains_key(&ino))
+    }
+
+    pub fn check_damage(&self, ino: u64) -> Result<()> {
+        if self.is_damaged(ino) { Err(Errno::EIO) } else { Ok(()) }
+    }
+
+    /// Notes that a program has emptied a file in order to write it again.
+    pub fn end_damage(&self, ino: u64) {
+        if let Some(loss) = &self.aftermath.loss {
+            loss.damaged.lock().remove(&ino);
+        }
+    }
+
+    /// Refuses a call of a program that a loss has stopped.
+    pub fn check_program(&self, thread: u32) -> Result<()> {
+        let is_stopped = self.aftermath.loss.as_ref().is_some_and(|loss| loss.stops(&self.processes, thread));
+        if is_stopped { Err(Errno::EIO) } else { Ok(()) }
+    }
+
+    /// Answers those of these requests that an earlier process has read, and has not begun.
+    fn fail_unanswered(&self, ids: impl Iterator<Item = u64>) {
+        let Some(connection) = self.device.get() else { return };
+        for id in fail_requests(connection, ids, &BTreeSet::new()) {
+            self.undo_open(FileHandle(id));
+        }
+    }
+
+    /// Ends an open whose answer has not reached the kernel. Its handle is the id of its request.
+    pub fn undo_open(&self, handle: FileHandle) {
+        let uses_pages = self.files.get(handle).is_some_and(|open| open.mode.uses_pages)
+            || self.directories.get(handle).is_some_and(|open| open.try_lock().is_ok_and(|listing| listing.is_cached));
+        let ino = self.files.noted_inode(handle).or(self.directories.noted_inode(handle));
+        self.files.remove(handle);
+        self.directories.remove(handle);
+        if let Some(ino) = ino.filter(|_| uses_pages) {
+            self.kernel.pages(|pages| pages.close(ino));
+        }
+    }
+}
+
+impl Call {
+    /// Handles a refused write. A file that is empty or `is_output` is unfinished. A database or a log stays as it is.
+    pub async fn note_refused_write(&self, is_output: bool) {
+        if self.mount.aftermath.loss.is_none() {
+            return;
+        }
+        let cache = self.mount.connection.cache().await;
+        let found = cache.inode(self.ino, self.caller(&cache, Rights::Ids)).metadata().await;
+        if is_output || !found.is_ok_and(|found| !found.value.is_empty()) {
+            self.mount.note_unfinished(self.ino);
+        }
+    }
+}
+
+/// Fails requests, and returns the ids that have waited for that. The kernel refuses all others.
+///
+/// The requests in `begun` may have had an effect, and get EIO. All others get EINTR, because they may be lookups: after any
+/// error but that and ENOMEM, Linux drops the name, and detaches all mounts below it.
+pub fn fail_requests(
+    connection: &std::os::fd::OwnedFd,
+    ids: impl Iterator<Item = u64>,
+    begun: &BTreeSet<u64>,
+) -> Vec<u64> {
+    let fail =
+        |id: &u64| device::answer(connection, *id, Err(if begun.contains(id) { Errno::EIO } else { Errno::EINTR }));
+    // 0 means a notification, and an odd id an interrupt.
+    ids.filter(|id| *id != 0 && id.is_multiple_of(2)).filter(fail).collect()
+}

@@ -1,0 +1,200 @@
+//! Open files.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use fuser::{Errno, FileHandle};
+use pando_client::CachedFile;
+use pando_client::ReconnectingCache;
+use pando_notes::Note;
+use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
+
+use crate::Result;
+use crate::requests::appends::Appends;
+use crate::requests::convert::errno;
+
+/// The words of the note about an open file. That of a directory begins with the same two.
+#[derive(Clone, Copy)]
+pub enum FileWord {
+    Handle,
+    Ino,
+    Uid,
+    Gid,
+    Mode,
+    LockedIn,
+    PredatesLoss,
+    LacksContent,
+}
+
+/// Table of open files or directories, by the number that the kernel knows.
+#[derive(Debug)]
+pub struct Handles<T>(Mutex<FxHashMap<u64, (Arc<T>, Note)>>);
+
+impl<T> Default for Handles<T> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<T> Handles<T> {
+    pub fn add(&self, handle: FileHandle, open: T, note: Note) -> FileHandle {
+        self.0.lock().insert(handle.0, (Arc::new(open), note));
+        handle
+    }
+
+    pub fn get(&self, handle: FileHandle) -> Option<Arc<T>> {
+        self.0.lock().get(&handle.0).map(|(open, _)| Arc::clone(open))
+    }
+
+    pub fn noted_inode(&self, handle: FileHandle) -> Option<u64> {
+        self.0.lock().get(&handle.0).map(|(_, note)| note.get(FileWord::Ino as usize))
+    }
+
+    pub fn all(&self) -> Vec<(FileHandle, Arc<T>)> {
+        self.0.lock().iter().map(|(handle, (open, _))| (FileHandle(*handle), Arc::clone(open))).collect()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().is_empty()
+    }
+
+    pub fn remove(&self, handle: FileHandle) -> Option<Arc<T>> {
+        self.0.lock().remove(&handle.0).map(|(open, _)| open)
+    }
+}
+
+impl Handles<MountedFile> {
+    /// Notes the session in which an open file has locks, or 0 if it has none.
+    pub fn set_locked_in(&self, handle: FileHandle, session: u64) {
+        if let Some((open, note)) = self.0.lock().get(&handle.0) {
+            open.locked_in.store(session, Ordering::Relaxed);
+            note.set(FileWord::LockedIn as usize, session);
+        }
+    }
+}
+
+/// The way in which the kernel uses an open file (R44).
+#[derive(Clone, Copy, Debug)]
+pub struct OpenMode {
+    /// Reads and writes bypass the kernel's pages.
+    pub is_direct: bool,
+    /// The file is opened in order to read it through the pages.
+    pub only_reads: bool,
+    /// The file is opened for writes.
+    pub writes: bool,
+    /// The open can fill pages: by reads, writes or a mapping.
+    pub uses_pages: bool,
+    /// The kernel reports each close(2).
+    pub is_flushed: bool,
+    /// The file runs as a program.
+    pub executes: bool,
+    /// The file is opened with `O_APPEND`.
+    pub appends: bool,
+}
+
+impl OpenMode {
+    pub fn to_word(self) -> u64 {
+        let bits = [
+            self.is_direct,
+            self.only_reads,
+            self.writes,
+            self.uses_pages,
+            self.is_flushed,
+            self.executes,
+            self.appends,
+        ];
+        bits.into_iter().enumerate().map(|(at, bit)| u64::from(bit) << at).sum()
+    }
+
+    pub fn from_word(word: u64) -> Self {
+        let [is_direct, only_reads, writes, uses_pages, is_flushed, executes, appends] =
+            std::array::from_fn(|at| word >> at & 1 != 0);
+        Self { is_direct, only_reads, writes, uses_pages, is_flushed, executes, appends }
+    }
+}
+
+/// An open file. A new session of the mount opens it again at the next use.
+#[derive(Debug)]
+pub struct MountedFile {
+    pub mode: OpenMode,
+    /// The open file, which belongs to the session that has opened it.
+    file: Mutex<Arc<CachedFile>>,
+    /// A program may rely on locks that it has taken through this file, in this session. 0 if it has none.
+    locked_in: AtomicU64,
+    /// The file was open when a crash lost changes, or left an append in doubt (R141).
+    predates_loss: bool,
+    /// The file has no name, and a crash has lost some of its writes.
+    pub lacks_content: bool,
+    pub appends: Appends,
+    pub borrowed: Mutex<Option<crate::requests::share::Borrowed>>,
+}
+
+impl MountedFile {
+    pub fn new(file: CachedFile, mode: OpenMode, size: u64) -> Self {
+        Self {
+            mode,
+            file: Mutex::new(Arc::new(file)),
+            locked_in: 0.into(),
+            predates_loss: false,
+            lacks_content: false,
+            appends: Appends::new(size),
+            borrowed: Mutex::default(),
+        }
+    }
+
+    /// Returns the open that an earlier process has noted.
+    pub fn inherit(file: CachedFile, note: &Note) -> Self {
+        let word = |word: FileWord| note.get(word as usize);
+        Self {
+            locked_in: word(FileWord::LockedIn).into(),
+            predates_loss: word(FileWord::PredatesLoss) != 0,
+            lacks_content: word(FileWord::LacksContent) != 0,
+            ..Self::new(file, OpenMode::from_word(word(FileWord::Mode)), 0)
+        }
+    }
+
+    pub fn has_locks(&self) -> bool {
+        self.locked_in.load(Ordering::Relaxed) != 0
+    }
+
+    /// Fails if a crash may have lost writes through this open.
+    pub fn check_crash(&self) -> Result<()> {
+        if self.mode.writes && (self.predates_loss || self.lacks_content) { Err(Errno::EIO) } else { Ok(()) }
+    }
+
+    /// Returns the file of the present session.
+    ///
+    /// # Errors
+    /// ESTALE if the file was removed while the mount had no session. EIO if its locks were lost, because another machine
+    /// may have them now (R49).
+    pub async fn file(&self, connection: &ReconnectingCache) -> Result<Arc<CachedFile>> {
+        let file = self.last_file();
+        let has_lost_locks = match self.locked_in.load(Ordering::Relaxed) {
+            0 => false,
+            session => session != file.cache().client().id().0 || file.has_lost_locks(),
+        };
+        if has_lost_locks || self.lacks_content {
+            return Err(Errno::EIO);
+        }
+        if !file.cache().client().is_ended() {
+            return Ok(file);
+        }
+        let cache = connection.cache().await;
+        let reopened = Arc::new(Box::pin(file.reopen(&cache)).await.map_err(errno)?);
+        *self.file.lock() = Arc::clone(&reopened);
+        Ok(reopened)
+    }
+
+    /// Returns the file of the session that has used it last.
+    pub fn last_file(&self) -> Arc<CachedFile> {
+        Arc::clone(&self.file.lock())
+    }
+
+    /// Handles a close(2): orders later changes after the file's data (R41), and reports lost changes once (R42).
+    pub fn flush(&self) -> Result<()> {
+        let file = self.file.lock();
+        file.order_later_changes();
+        file.check_losses().map_err(errno).and(self.check_crash())
+    }
+}

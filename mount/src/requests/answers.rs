@@ -1,0 +1,73 @@
+//! The functions that turn the outcome of a call into the reply to the kernel.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use fuser::{
+    Errno, FileAttr, ReplyAttr, ReplyCreate, ReplyData, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyXattr, Request,
+};
+
+use crate::Result;
+use crate::mounted::Mounted;
+use crate::requests::convert::GENERATION;
+use crate::requests::data::Opened;
+use crate::requests::listing_reply::send_entry;
+use crate::requests::names::Entry;
+
+/// Builds the function that replies with an error, or else as given.
+macro_rules! answer {
+    ($reply:ident, |$value:pat_param| $send:expr) => {
+        move |outcome| match outcome {
+            Ok($value) => $send,
+            Err(errno) => $reply.error(errno),
+        }
+    };
+}
+pub(crate) use answer;
+
+pub fn empty(reply: ReplyEmpty) -> impl FnOnce(Result<()>) {
+    answer!(reply, |()| reply.ok())
+}
+
+/// Returns the mount if it shows other inode numbers than those of its nodes.
+fn renumbering(mount: &Arc<Mounted>) -> Option<Arc<Mounted>> {
+    mount.inherited_numbers.is_some().then(|| Arc::clone(mount))
+}
+
+pub fn entry(mount: &Arc<Mounted>, request: &Request, reply: ReplyEntry) -> impl FnOnce(Result<Entry>) + use<> {
+    let mount = renumbering(mount);
+    let id = request.request_id();
+    answer!(reply, |it| match mount.filter(|mount| mount.shown_number(it.attributes.ino) != it.attributes.ino) {
+        Some(mount) => send_entry(&mount, id, &it, reply),
+        None => reply.entry_with_ttls(&it.attribute_timeout, &it.name_timeout, &it.attributes, GENERATION),
+    })
+}
+
+pub fn attr(mount: &Arc<Mounted>, reply: ReplyAttr) -> impl FnOnce(Result<(FileAttr, Duration)>) + use<> {
+    let mount = renumbering(mount);
+    answer!(reply, |(found, timeout)| reply.attr(&timeout, &mount.map_or(found, |mount| mount.shown(found))))
+}
+
+pub fn created(reply: ReplyCreate) -> impl FnOnce(Result<(Entry, Opened)>) {
+    answer!(reply, |(entry, Opened { handle, flags })| {
+        let Entry { attributes, attribute_timeout, name_timeout } = entry;
+        reply.created_with_ttls(&attribute_timeout, &name_timeout, &attributes, GENERATION, handle, flags);
+    })
+}
+
+pub fn opened(reply: ReplyOpen) -> impl FnOnce(Result<Opened>) {
+    answer!(reply, |it| reply.opened(it.handle, it.flags))
+}
+
+pub fn data(reply: ReplyData) -> impl FnOnce(Result<Bytes>) {
+    answer!(reply, |bytes| reply.data(&bytes))
+}
+
+pub fn xattr(reply: ReplyXattr, size: u32) -> impl FnOnce(Result<Bytes>) {
+    answer!(reply, |bytes| match bytes.len() as u32 {
+        length if size == 0 => reply.size(length),
+        length if length > size => reply.error(Errno::ERANGE),
+        _ => reply.data(&bytes),
+    })
+}

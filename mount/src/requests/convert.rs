@@ -1,0 +1,141 @@
+//! Attributes, flags and errors in the form of the kernel.
+
+use std::time::UNIX_EPOCH;
+
+use fuser::{Errno, FileAttr, FileType, Generation, INodeNo, LockOwner, OpenFlags, TimeOrNow};
+use pando_client::{Error, FileKind, FileLock, LockKind, Metadata, Reason, SetTime};
+use rustix::fs::OFlags;
+
+use crate::Result;
+use crate::mounted::Mounted;
+
+/// Size that programs should choose for their reads and writes.
+pub const PREFERRED_IO_BYTES: u32 = 64 << 10;
+/// Unit of `st_blocks`.
+pub const BLOCK_BYTES: u64 = 512;
+/// The kinds of locks by their numbers in fcntl(2): F_RDLCK, F_WRLCK, F_UNLCK.
+const LOCK_KINDS: [LockKind; 3] = [LockKind::Read, LockKind::Write, LockKind::Unspecified];
+
+/// Pando never uses an inode number again.
+pub const GENERATION: Generation = Generation(0);
+
+/// Attributes in the answer that a name does not exist.
+pub const ABSENT: FileAttr = FileAttr {
+    ino: INodeNo(0),
+    size: 0,
+    blocks: 0,
+    atime: UNIX_EPOCH,
+    mtime: UNIX_EPOCH,
+    ctime: UNIX_EPOCH,
+    crtime: UNIX_EPOCH,
+    kind: FileType::RegularFile,
+    perm: 0,
+    nlink: 0,
+    uid: 0,
+    gid: 0,
+    rdev: 0,
+    blksize: 0,
+    flags: 0,
+};
+
+/// Converts an error. Programs know EIO for servers that cannot be reached.
+pub fn errno(error: Error) -> Errno {
+    crate::requests::space_log::note(&error);
+    match error.reason() {
+        Reason::Timeout | Reason::Unavailable | Reason::StaleSession => Errno::EIO,
+        _ => Errno::from_i32(error.errno().0),
+    }
+}
+
+pub fn file_type(kind: FileKind) -> FileType {
+    match kind {
+        FileKind::File => FileType::RegularFile,
+        FileKind::Directory => FileType::Directory,
+        FileKind::Symlink => FileType::Symlink,
+        FileKind::Fifo => FileType::NamedPipe,
+        FileKind::Socket => FileType::Socket,
+        FileKind::CharDevice => FileType::CharDevice,
+        FileKind::BlockDevice => FileType::BlockDevice,
+    }
+}
+
+/// Returns the kind in the mode of mknod(2).
+pub fn file_kind(mode: u32) -> Option<FileKind> {
+    use rustix::fs::FileType;
+    match FileType::from_raw_mode(mode) {
+        FileType::RegularFile => Some(FileKind::File),
+        FileType::Fifo => Some(FileKind::Fifo),
+        FileType::Socket => Some(FileKind::Socket),
+        FileType::CharacterDevice => Some(FileKind::CharDevice),
+        FileType::BlockDevice => Some(FileKind::BlockDevice),
+        _ => None,
+    }
+}
+
+/// Converts attributes. `ino` is the number that the kernel uses.
+pub fn attributes(ino: INodeNo, found: &Metadata, mount: &Mounted) -> FileAttr {
+    let options = &mount.options;
+    FileAttr {
+        ino,
+        size: found.len(),
+        blocks: if found.is_file() { found.stored_len().div_ceil(BLOCK_BYTES) } else { 0 },
+        atime: found.accessed(),
+        mtime: found.modified(),
+        ctime: found.changed(),
+        crtime: found.created(),
+        kind: file_type(found.kind()),
+        // R101: without ACLs, the kernel checks only the mode.
+        perm: if mount.has_acls { found.mode() } else { found.as_proto().mode } as u16,
+        nlink: found.nlink(),
+        uid: options.uids.to_local(found.uid()),
+        gid: options.gids.to_local(found.gid()),
+        rdev: found.device(),
+        blksize: PREFERRED_IO_BYTES,
+        flags: 0,
+    }
+}
+
+/// Converts a time of a `setattr`.
+pub fn time(time: Option<TimeOrNow>) -> SetTime {
+    match time {
+        None => SetTime::Keep,
+        Some(TimeOrNow::Now) => SetTime::Now,
+        Some(TimeOrNow::SpecificTime(time)) => SetTime::At(time),
+    }
+}
+
+pub fn flags(flags: OpenFlags) -> OFlags {
+    OFlags::from_bits_retain(flags.0 as u32)
+}
+
+/// Returns true if the flags of open(2) allow reads.
+pub fn reads(open: OpenFlags) -> bool {
+    flags(open) & OFlags::RWMODE != OFlags::WRONLY
+}
+
+/// Returns true if the flags of open(2) allow writes.
+pub fn writes(open: OpenFlags) -> bool {
+    flags(open) & OFlags::RWMODE != OFlags::RDONLY
+}
+
+/// Returns true if the kernel opens a program for execve(2).
+pub fn executes(open: OpenFlags) -> bool {
+    const FMODE_EXEC: u32 = 0x20;
+    flags(open).bits() & FMODE_EXEC != 0
+}
+
+/// Returns the permissions that an open needs: the sum of 4 (read), 2 (write) and 1 (execute).
+pub fn access_mask(open: OpenFlags) -> u32 {
+    if executes(open) { 1 } else { 4 * u32::from(reads(open)) + 2 * u32::from(writes(open)) }
+}
+
+/// Converts a lock, without its range.
+pub fn file_lock(owner: LockOwner, kind: i32, pid: u32) -> Result<FileLock> {
+    let kind = *LOCK_KINDS.get(kind as usize).ok_or(Errno::EINVAL)?;
+    Ok(FileLock { owner: owner.0, kind: kind.into(), pid, ..FileLock::default() })
+}
+
+/// Returns the number of a kind of lock in fcntl(2).
+pub fn lock_type(kind: LockKind) -> i32 {
+    LOCK_KINDS.iter().take_while(|other| **other != kind).count() as i32
+}

@@ -1,0 +1,552 @@
+//! Requests of the kernel, and their replies. The methods of [`Call`](crate::requests::call::Call) do the work.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use fuser::{
+    BsdFileFlags, Errno, FileAttr, FileHandle, Filesystem, INodeNo, InitFlags, IoctlFlags, KernelConfig, LockOwner,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
+    ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request,
+    RequestId, StatxAttr, StatxMask, TimeOrNow, WriteFlags,
+};
+use pando_client::{AttributeChanges, FileKind, FileLock};
+
+use crate::Result;
+use crate::hand_over::facts::Fact;
+use crate::kernel_cache::moved_dirs::may_be_stand_in;
+use crate::mounted::Mounted;
+use crate::requests::answers::{answer, attr, created, data, empty, entry, opened, xattr};
+use crate::requests::convert;
+use crate::requests::directory::Listed;
+use crate::requests::locks::END_OF_FILE;
+use crate::requests::read_replies::STREAM_READ_BYTES;
+use crate::requests::serve::{Target, serve};
+
+/// Unit of the sizes in a `statfs` answer.
+const STATFS_BLOCK_BYTES: u32 = 4096;
+/// Reads ahead and releases that the kernel may have open.
+const MAX_BACKGROUND_REQUESTS: u16 = 256;
+
+/// The mounted file system.
+pub struct MountedFilesystem(pub Arc<Mounted>);
+
+fn target<'t>(operation: &'static str, ino: INodeNo, locked: &'t [INodeNo]) -> Target<'t> {
+    Target { operation, ino, locked, is_direct: false, is_large: false }
+}
+
+fn has_direct_flag(flags: OpenFlags) -> bool {
+    convert::flags(flags).contains(rustix::fs::OFlags::DIRECT)
+}
+
+fn owned(name: &OsStr) -> Vec<u8> {
+    name.as_bytes().to_vec()
+}
+
+impl Filesystem for MountedFilesystem {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        let mut wanted = InitFlags::FUSE_PARALLEL_DIROPS
+            | InitFlags::FUSE_ASYNC_DIO
+            | InitFlags::FUSE_AUTO_INVAL_DATA
+            | InitFlags::FUSE_CACHE_SYMLINKS
+            // The ranks clear setuid and setgid bits themselves.
+            | InitFlags::FUSE_HANDLE_KILLPRIV_V2
+            | InitFlags::FUSE_EXPORT_SUPPORT
+            | InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP;
+        // The kernel keeps the locks itself then, as for a local disk.
+        wanted.set(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS, !self.0.shows_one_snapshot());
+        // Attributes in listings are of use only if the kernel may keep names (R43).
+        let keeps_names =
+            config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY) || self.0.shows_one_snapshot();
+        wanted.set(InitFlags::FUSE_DO_READDIRPLUS, keeps_names);
+        // Each inode then costs a further request, if others than its owner use it.
+        wanted.set(InitFlags::FUSE_POSIX_ACL | InitFlags::FUSE_DONT_MASK, self.0.has_acls);
+        if self.0.options.allows_idmap {
+            if !config.capabilities().contains(InitFlags::FUSE_ALLOW_IDMAP) {
+                return Err(io::Error::other("the option `idmap` needs Linux 6.12 or newer: leave it out"));
+            }
+            wanted |= InitFlags::FUSE_ALLOW_IDMAP;
+        }
+        self.0.kernel.set_capabilities(config.capabilities());
+        self.0.facts.set(Fact::Capabilities, config.capabilities().bits());
+        self.0.facts.set(Fact::KernelVersion, config.kernel_abi().1);
+        let _ = config.set_max_background(MAX_BACKGROUND_REQUESTS);
+        config
+            .add_capabilities(wanted & config.capabilities())
+            .map_err(|_| io::Error::other("the kernel refuses its own features"))
+    }
+
+    fn interrupt(&self, _: &Request, id: RequestId) -> Result<()> {
+        self.0.interrupt(id);
+        Ok(())
+    }
+
+    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
+        if self.0.kernel.moved_dirs.lock().forget(ino.0, lookups) {
+            return;
+        }
+        let ino = self.0.kernel.to_cluster(ino);
+        if self.0.is_in_snapshot(ino) {
+            return self.0.snapshot_nodes.forget(ino, lookups);
+        }
+        self.0.kernel.pages(|pages| pages.forget(ino));
+    }
+
+    fn lookup(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let answer = entry(&self.0, request, reply);
+        serve(&self.0, request, target("lookup", dir, &[dir]), |call| call.lookup(owned(name)), answer);
+    }
+
+    fn getattr(&self, request: &Request, ino: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
+        let answer = attr(&self.0, reply);
+        serve(&self.0, request, target("getattr", ino, &[]), |call| call.getattr(handle), answer);
+    }
+
+    fn statx(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, _: u32, _: StatxMask, reply: ReplyStatx) {
+        let mount = Arc::clone(&self.0);
+        let with_birth = |found: FileAttr| StatxAttr { btime: Some(found.crtime), ..found.into() };
+        let answer = answer!(reply, |(found, timeout)| reply.statx(&timeout, &with_birth(mount.shown(found))));
+        serve(&self.0, request, target("statx", ino, &[]), |call| call.getattr(None), answer);
+    }
+
+    fn setattr(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        handle: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
+        reply: ReplyAttr,
+    ) {
+        // A change of the size sets the time by itself, also for a user who does not own the file.
+        let mtime = mtime.filter(|time| size.is_none() || *time != TimeOrNow::Now);
+        let (mode, accessed, modified) = (mode.map(|mode| mode & 0o7777), convert::time(atime), convert::time(mtime));
+        let changes = AttributeChanges { mode, uid, gid, size, min_size: None, accessed, modified };
+        let answer = attr(&self.0, reply);
+        serve(&self.0, request, target("setattr", ino, &[ino]), |call| call.setattr(changes, handle.is_some()), answer);
+    }
+
+    fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
+        serve(&self.0, request, target("readlink", ino, &[]), |call| call.readlink(), data(reply));
+    }
+
+    fn mknod(
+        &self,
+        request: &Request,
+        dir: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        device: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let kind = convert::file_kind(mode);
+        serve(
+            &self.0,
+            request,
+            target("mknod", dir, &[dir]),
+            |call| call.owned_by(owner).masked_by(umask).create_node(owned(name), kind, mode, device),
+            entry(&self.0, request, reply),
+        );
+    }
+
+    fn mkdir(
+        &self,
+        request: &Request,
+        dir: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        owner: Owner,
+        reply: ReplyEntry,
+    ) {
+        let kind = Some(FileKind::Directory);
+        serve(
+            &self.0,
+            request,
+            target("mkdir", dir, &[dir]),
+            |call| call.owned_by(owner).masked_by(umask).create_node(owned(name), kind, mode, 0),
+            entry(&self.0, request, reply),
+        );
+    }
+
+    fn symlink(&self, request: &Request, dir: INodeNo, name: &OsStr, to: &Path, owner: Owner, reply: ReplyEntry) {
+        serve(
+            &self.0,
+            request,
+            target("symlink", dir, &[dir]),
+            |call| call.owned_by(owner).symlink(owned(name), owned(to.as_os_str())),
+            entry(&self.0, request, reply),
+        );
+    }
+
+    fn link(&self, request: &Request, existing: INodeNo, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let answer = entry(&self.0, request, reply);
+        serve(&self.0, request, target("link", dir, &[dir]), |call| call.link(owned(name), existing.0), answer);
+    }
+
+    fn create(
+        &self,
+        request: &Request,
+        dir: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        serve(
+            &self.0,
+            request,
+            target("create", dir, &[dir]),
+            |call| call.owned_by(owner).masked_by(umask).create(owned(name), mode, OpenFlags(flags)),
+            created(reply),
+        );
+    }
+
+    fn tmpfile(
+        &self,
+        request: &Request,
+        dir: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        serve(
+            &self.0,
+            request,
+            target("tmpfile", dir, &[]),
+            |call| call.owned_by(owner).masked_by(umask).create_unnamed(mode, OpenFlags(flags)),
+            created(reply),
+        );
+    }
+
+    fn unlink(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        serve(&self.0, request, target("unlink", dir, &[dir]), |call| call.unlink(owned(name)), empty(reply));
+    }
+
+    fn rmdir(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        serve(&self.0, request, target("rmdir", dir, &[dir]), |call| call.rmdir(owned(name)), empty(reply));
+    }
+
+    fn rename(
+        &self,
+        request: &Request,
+        dir: INodeNo,
+        from: &OsStr,
+        new_dir: INodeNo,
+        to: &OsStr,
+        flags: RenameFlags,
+        whiteout: Option<Owner>,
+        reply: ReplyEmpty,
+    ) {
+        let (from, to_dir, to) = (owned(from), self.0.kernel.to_cluster(new_dir), owned(to));
+        let is_under_stand_in = may_be_stand_in(dir.0) || may_be_stand_in(new_dir.0);
+        serve(
+            &self.0,
+            request,
+            target("rename", dir, &[dir, new_dir]),
+            |call| call.rename(from, to_dir, to, flags, whiteout, is_under_stand_in),
+            empty(reply),
+        );
+    }
+
+    fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
+        serve(&self.0, request, target("open", ino, &[]), |call| call.open(flags), opened(reply));
+    }
+
+    fn read(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        size: u32,
+        flags: OpenFlags,
+        owner: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        // The kernel names an owner only for reads that bypass its pages.
+        let fills_pages = owner.is_none();
+        if fills_pages {
+            self.0.kernel.pages(|pages| pages.note_fill(ino.0));
+        }
+        let is_large = size >= STREAM_READ_BYTES;
+        let target = Target { is_direct: has_direct_flag(flags), is_large, ..target("read", ino, &[]) };
+        let mount = Arc::clone(&self.0);
+        let reader = request.pid();
+        let answer = answer!(reply, |bytes| {
+            if let Some(metrics) = &mount.metrics {
+                metrics.read_bytes.inc_by(Bytes::len(&bytes) as f64);
+            }
+            mount.read_replies.send(reply, bytes, size, reader);
+        });
+        serve(&self.0, request, target, |call| call.read(handle, offset, size, fills_pages), answer);
+    }
+
+    fn write(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        data: &[u8],
+        kind: WriteFlags,
+        flags: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let (length, data) = (data.len() as u32, Bytes::copy_from_slice(data));
+        if let Some(metrics) = &self.0.metrics {
+            metrics.written_bytes.inc_by(length.into());
+        }
+        let answer = answer!(reply, |()| reply.written(length));
+        let is_direct = has_direct_flag(flags) && !kind.contains(WriteFlags::FUSE_WRITE_CACHE);
+        serve(
+            &self.0,
+            request,
+            Target { is_direct, is_large: length >= STREAM_READ_BYTES, ..target("write", ino, &[]) },
+            |call| call.write(handle, offset, data, kind, flags),
+            answer,
+        );
+    }
+
+    fn flush(&self, request: &Request, ino: INodeNo, handle: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        serve(&self.0, request, target("flush", ino, &[]), |call| call.flush(handle, owner), empty(reply));
+    }
+
+    fn release(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        _flush: bool,
+        reply: ReplyEmpty,
+    ) {
+        serve(&self.0, request, target("release", ino, &[]), |call| call.release(handle), empty(reply));
+    }
+
+    fn fsync(&self, request: &Request, ino: INodeNo, handle: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        serve(&self.0, request, target("fsync", ino, &[]), |call| call.fsync(handle), empty(reply));
+    }
+
+    fn fallocate(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        serve(
+            &self.0,
+            request,
+            target("fallocate", ino, &[]),
+            |call| call.fallocate(handle, offset, length, mode),
+            empty(reply),
+        );
+    }
+
+    fn copy_file_range(
+        &self,
+        request: &Request,
+        source: INodeNo,
+        _: FileHandle,
+        start: u64,
+        ino: INodeNo,
+        handle: FileHandle,
+        offset: u64,
+        length: u64,
+        _: fuser::CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
+        // The kernel then copies the bytes itself, and does not ask again.
+        if !self.0.options.shares_copies {
+            return reply.error(Errno::ENOSYS);
+        }
+        if let Err(errno) = self.0.check_damage(source.0) {
+            return reply.error(errno);
+        }
+        let share = |call: crate::requests::call::Call| {
+            call.share(handle, offset, source.0, start..start.saturating_add(length))
+        };
+        serve(
+            &self.0,
+            request,
+            target("copy_file_range", ino, &[]),
+            share,
+            answer!(reply, |bytes| reply.written(bytes)),
+        );
+    }
+
+    fn lseek(&self, request: &Request, ino: INodeNo, handle: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+        let answer = answer!(reply, |found| reply.offset(u64::cast_signed(found)));
+        serve(&self.0, request, target("lseek", ino, &[]), |call| call.lseek(handle, offset, whence), answer);
+    }
+
+    fn ioctl(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        _: IoctlFlags,
+        _command: u32,
+        _: &[u8],
+        _: u32,
+        reply: ReplyIoctl,
+    ) {
+        reply.error(Errno::ENOTTY);
+    }
+
+    fn opendir(&self, request: &Request, dir: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        serve(&self.0, request, target("opendir", dir, &[]), |call| call.opendir(), opened(reply));
+    }
+
+    fn readdir(&self, request: &Request, dir: INodeNo, handle: FileHandle, offset: u64, reply: ReplyDirectory) {
+        let answer = answer!(reply, |listed| Listed::reply(&listed, reply));
+        serve(&self.0, request, target("readdir", dir, &[dir]), |call| call.readdir(handle, offset), answer);
+    }
+
+    fn readdirplus(&self, request: &Request, dir: INodeNo, handle: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
+        let answer = answer!(reply, |listed| Listed::reply_with_attributes(&listed, reply));
+        serve(&self.0, request, target("readdir", dir, &[dir]), |call| call.readdir(handle, offset), answer);
+    }
+
+    fn releasedir(&self, request: &Request, dir: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+        serve(&self.0, request, target("releasedir", dir, &[]), |call| call.releasedir(handle), empty(reply));
+    }
+
+    fn fsyncdir(&self, request: &Request, dir: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        serve(&self.0, request, target("fsyncdir", dir, &[dir]), |call| call.sync_directory(), empty(reply));
+    }
+
+    fn syncfs(&self, request: &Request, ino: INodeNo, reply: ReplyEmpty) {
+        serve(&self.0, request, target("syncfs", ino, &[]), |call| call.sync_all(), empty(reply));
+    }
+
+    fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
+        let answer =
+            answer!(reply, |crate::requests::space::Space { bytes, inodes: [inodes, free_inodes], max_name_bytes }| {
+                let [total, free] = bytes.map(|bytes| bytes / u64::from(STATFS_BLOCK_BYTES));
+                reply.statfs(
+                    total,
+                    free,
+                    free,
+                    inodes,
+                    free_inodes,
+                    STATFS_BLOCK_BYTES,
+                    max_name_bytes,
+                    STATFS_BLOCK_BYTES,
+                );
+            });
+        serve(&self.0, request, target("statfs", ino, &[]), |call| call.statfs(), answer);
+    }
+
+    fn setxattr(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _position: u32,
+        reply: ReplyEmpty,
+    ) {
+        serve(
+            &self.0,
+            request,
+            target("setxattr", ino, &[ino]),
+            |call| call.setxattr(owned(name), value.to_vec(), flags),
+            empty(reply),
+        );
+    }
+
+    fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        serve(&self.0, request, target("getxattr", ino, &[]), |call| call.getxattr(owned(name)), xattr(reply, size));
+    }
+
+    fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        serve(&self.0, request, target("listxattr", ino, &[]), |call| call.listxattr(), xattr(reply, size));
+    }
+
+    fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        serve(&self.0, request, target("removexattr", ino, &[ino]), |call| call.removexattr(owned(name)), empty(reply));
+    }
+
+    fn getlk(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        kind: i32,
+        pid: u32,
+        reply: ReplyLock,
+    ) {
+        let wanted = convert::file_lock(owner, kind, pid).map(|lock| FileLock { start, end, ..lock });
+        let answer = answer!(reply, |conflict| {
+            let held: FileLock = Option::unwrap_or_default(conflict);
+            reply.locked(held.start, held.end, convert::lock_type(held.kind()), held.pid);
+        });
+        serve(&self.0, request, target("getlk", ino, &[]), |call| call.test_lock(handle, wanted), answer);
+    }
+
+    fn setlk(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        kind: i32,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let wanted = convert::file_lock(owner, kind, pid).map(|lock| FileLock { start, end, ..lock });
+        serve(&self.0, request, target("setlk", ino, &[]), |call| call.set_lock(handle, wanted, waits), empty(reply));
+    }
+
+    fn flock(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        handle: FileHandle,
+        owner: LockOwner,
+        kind: i32,
+        pid: u32,
+        waits: bool,
+        reply: ReplyEmpty,
+    ) {
+        let wanted =
+            convert::file_lock(owner, kind, pid).map(|lock| FileLock { end: END_OF_FILE, is_flock: true, ..lock });
+        serve(&self.0, request, target("flock", ino, &[]), |call| call.set_lock(handle, wanted, waits), empty(reply));
+    }
+}

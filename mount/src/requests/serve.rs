@@ -1,0 +1,191 @@
+//! The run of one request: its thread, its log, and its end by a deadline or a signal.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use fuser::{Errno, INodeNo, Request};
+use pando_client::OuterCache as _;
+use pando_rpc::awaited::label_of;
+use tokio::sync::watch;
+use tracing::Instrument as _;
+
+use crate::Result;
+use crate::hand_over::facts::Fact;
+use crate::metrics::MountMetrics;
+use crate::mounted::Mounted;
+use crate::requests::call::Call;
+use crate::requests::locks::LOCK_OF_ANOTHER_OWNER;
+
+/// A request that takes longer is logged.
+const SLOW_TIME: Duration = Duration::from_secs(1);
+/// The cause of a wait that has no label.
+const UNKNOWN_CAUSE: &str = "the cluster";
+
+/// The object of a request.
+#[derive(Clone, Copy)]
+pub struct Target<'t> {
+    /// The name of the request, for the log.
+    pub operation: &'static str,
+    pub ino: INodeNo,
+    /// The directories whose locks the kernel may hold during the request.
+    pub locked: &'t [INodeNo],
+    /// The request is a read or a write with O_DIRECT.
+    pub is_direct: bool,
+    /// The request carries so much data that a spin for the next one would only waste CPU time.
+    pub is_large: bool,
+}
+
+/// Runs a request.
+///
+/// The work begins on the thread that has read the request, because a hop to another thread costs more than an answer
+/// from the cache. Work that has to wait continues on the runtime.
+pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
+    mount: &Arc<Mounted>,
+    request: &Request,
+    target: Target<'_>,
+    work: impl FnOnce(Call) -> F,
+    reply: impl FnOnce(Result<T>) + Send + 'static,
+) {
+    let began = Instant::now();
+    let is_lookup = u64::from(target.operation == "lookup");
+    mount.facts.set(Fact::LastRequest, crate::hand_over::device::first_id(request.request_id()) | is_lookup);
+    mount.facts.note_activity();
+    begin(mount, request, target, began, work, reply);
+    mount.gate.pass();
+    if let Some(spinner) = mount.spinner.get()
+        && !target.is_large
+        // The core is worth more to the work of several requests that wait.
+        && mount.waiting.lock().len() < 2
+    {
+        spinner.await_request(began);
+    }
+}
+
+fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
+    mount: &Arc<Mounted>,
+    request: &Request,
+    Target { operation, ino, locked, is_direct, .. }: Target<'_>,
+    began: Instant,
+    work: impl FnOnce(Call) -> F,
+    reply: impl FnOnce(Result<T>) + Send + 'static,
+) {
+    if mount.kernel.is_ending() {
+        return reply(Err(Errno::ENOTCONN));
+    }
+    let id = request.request_id();
+    let pid = request.pid();
+    let ino = mount.kernel.to_cluster(ino);
+    if crate::snapshots::is_refused(
+        mount,
+        operation,
+        locked.iter().map(|dir| mount.kernel.to_cluster(*dir)).chain([ino]),
+    ) {
+        count_request(mount, operation, began, Some(&Errno::EROFS));
+        return reply(Err(Errno::EROFS));
+    }
+    let span = tracing::debug_span!("request", operation, id = id.0, ino, pid);
+    let _runtime = mount.runtime.enter();
+    if let Err(errno) = mount.check_after_crash(operation, id, pid, ino) {
+        count_request(mount, operation, began, Some(&errno));
+        return reply(Err(errno));
+    }
+    // The span stays outside of the box, which saves a copy of the large future.
+    let mut work = Box::pin(work(Call::new(Arc::clone(mount), request, ino))).instrument(span);
+    if let Poll::Ready(outcome) = Pin::new(&mut work).poll(&mut Context::from_waker(Waker::noop())) {
+        count_request(mount, operation, began, outcome.as_ref().err());
+        return reply(outcome);
+    }
+    if let Some(metrics) = &mount.metrics {
+        metrics.misses.with_label_values(&[operation]).inc();
+    }
+
+    let locked: Vec<u64> = locked.iter().map(|dir| mount.kernel.to_cluster(*dir)).collect();
+    for dir in &locked {
+        mount.kernel.set_busy(*dir, true);
+    }
+    let written = if operation == "write" { ino } else { 0 };
+    let note = mount.notes.add(pando_notes::Kind::Request, &[id.0, written, (operation == "lookup").into()]);
+    let (signal, signalled) = watch::channel(false);
+    mount.waiting.lock().insert(id, signal);
+    let mount = Arc::clone(mount);
+    tokio::spawn(async move {
+        let finished = tokio::select! {
+            biased;
+            outcome = log_if_slow(work, &mount, operation, ino, pid) => Ok(outcome),
+            () = mount.processes.killed(pid, signalled, is_direct) => Err(Errno::EINTR),
+            () = tokio::time::sleep(mount.deadline) => Err(Errno::EIO),
+        };
+        if finished.is_err() {
+            // The work may have had an effect that the kernel does not learn from the reply.
+            Arc::clone(&mount.kernel).invalidate(locked.clone(), vec![ino]).await;
+        }
+        mount.waiting.lock().remove(&id);
+        let outcome = finished.flatten();
+        if matches!(outcome, Err(Errno::ESTALE)) {
+            mount.retrying.lock().put(pid, Instant::now());
+        }
+        count_request(&mount, operation, began, outcome.as_ref().err());
+        mount.facts.note_activity();
+        reply(outcome);
+        drop(note);
+        for dir in locked {
+            mount.kernel.set_busy(dir, false);
+        }
+    });
+}
+
+fn count_request(mount: &Mounted, operation: &str, began: Instant, error: Option<&Errno>) {
+    if let Some(metrics) = &mount.metrics {
+        metrics.count_request(operation, began.elapsed(), error);
+    }
+}
+
+/// Runs the work of a request. If it is slow, the log says what it waits for, and later how long it took.
+async fn log_if_slow<F: Future + Unpin>(
+    mut work: F,
+    mount: &Mounted,
+    operation: &str,
+    ino: u64,
+    pid: u32,
+) -> F::Output {
+    let began = Instant::now();
+    let mut wait = Wait { metrics: mount.metrics.as_deref(), cause: UNKNOWN_CAUSE, since: began };
+    let polling = poll_fn(|context| wait.poll(Pin::new(&mut work), context));
+    if let Ok(outcome) = tokio::time::timeout(mount.options.slow_time.unwrap_or(SLOW_TIME), polling).await {
+        return outcome;
+    }
+    let waits_for = wait.cause;
+    let work = poll_fn(|context| wait.poll(Pin::new(&mut work), context));
+    // A program asks for the wait for a lock.
+    if waits_for == LOCK_OF_ANOTHER_OWNER {
+        return work.await;
+    }
+    tracing::warn!(operation, ino, pid, waits_for, "a call takes more than a second: see `pando status`");
+    let outcome = work.await;
+    tracing::warn!(operation, ino, pid, waited_for = waits_for, time = ?began.elapsed(), "a slow call has ended");
+    outcome
+}
+
+/// The present wait of a request.
+struct Wait<'m> {
+    metrics: Option<&'m MountMetrics>,
+    cause: &'static str,
+    since: Instant,
+}
+
+impl Wait<'_> {
+    /// Counts the wait that has ended, polls the work, and notes the cause of its next wait.
+    fn poll<F: Future>(&mut self, work: Pin<&mut F>, context: &mut Context<'_>) -> Poll<F::Output> {
+        if let Some(metrics) = self.metrics {
+            let now = Instant::now();
+            metrics.waits.with_label_values(&[self.cause]).inc_by((now - self.since).as_secs_f64());
+            self.since = now;
+        }
+        let (poll, label) = label_of(|| work.poll(context));
+        self.cause = label.unwrap_or(UNKNOWN_CAUSE);
+        poll
+    }
+}
