@@ -35,7 +35,7 @@ fill() {
     chown -R 1000:1001 "$1/sub"
 }
 csi() {
-    grpcurl -plaintext -import-path "$here/../../../../../client-sdk/csi/proto" -proto csi.proto -d "{$2}" \
+    grpcurl -plaintext -import-path "$here/../../../../../csi/proto" -proto csi.proto -d "{$2}" \
         "unix://$PWD/csi.sock" "csi.v1.Controller/$1"
 }
 # A certificate begins one day before it is made. With a date in the past, a machine whose clock is late accepts it too.
