@@ -1,7 +1,11 @@
 //! Compiles the protos with protox: no system `protoc` is needed.
 
-use prost::Message as _;
 use std::path::PathBuf;
+
+use prost::Message as _;
+
+#[path = "build/stubs.rs"]
+mod stubs;
 
 /// The messages of this file are also JSON, and so are some of other files.
 const ACTIVITY: &str = "pando/mon/v1/activity.proto";
@@ -52,6 +56,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             }
         }
     }
+    let methods = descriptors.file.iter().flat_map(|file| &file.service).flat_map(|service| &service.method);
+    let unary_methods = methods.filter(|method| !method.client_streaming() && !method.server_streaming()).count();
     let mut messages = tonic_prost_build::Config::new();
     messages.enable_type_names();
     builder
@@ -81,5 +87,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .extern_path(".google.rpc", "::tonic_types::pb")
         .skip_debug([".pando.mon.v1.TokenKey"])
         .compile_fds_with_config(descriptors, messages)?;
+
+    let mut shared_methods = 0;
+    for package in ["mon", "mds", "osd"] {
+        shared_methods += stubs::share_unary_calls(&out.join(format!("pando.{package}.v1.rs")))?;
+    }
+    assert_eq!(shared_methods, unary_methods, "tonic generates other stubs now: adapt build/stubs.rs");
     Ok(())
 }

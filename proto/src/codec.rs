@@ -102,7 +102,13 @@ fn check(package: &str, name: &str, encoded: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
-/// The codec that sends `T` and receives `U`. It is its own decoder.
+/// Decodes a message, which the buffer has in one piece.
+pub(crate) fn decode<M: Message + Name + Default>(buffer: &mut DecodeBuf<'_>) -> Result<M, Status> {
+    check(M::PACKAGE, M::NAME, buffer.chunk())?;
+    M::decode(buffer).map_err(|error| Status::internal(error.to_string()))
+}
+
+/// The codec of a stream that sends `T` and receives `U`. It is its own decoder.
 pub(crate) struct Codec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for Codec<T, U> {
@@ -131,9 +137,7 @@ impl<T, U: Message + Name + Default> Decoder for Codec<T, U> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        // The buffer has the whole message in one piece.
-        check(U::PACKAGE, U::NAME, buffer.chunk())?;
-        U::decode(buffer).map(Some).map_err(|error| Status::internal(error.to_string()))
+        decode(buffer).map(Some)
     }
 }
 

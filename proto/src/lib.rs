@@ -27,6 +27,7 @@ pub mod snapshots;
 mod sparse;
 pub mod ticket;
 pub mod token;
+mod unary;
 pub mod usage;
 
 pub use error::{Errno, Error, Reason};
