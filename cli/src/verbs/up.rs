@@ -227,6 +227,9 @@ async fn announce(
         }
     }
     gateway.map_or(Ok(()), s3::Running::announce)?;
+    if cfg!(debug_assertions) {
+        output::line("This build is not optimized. For measurements, use `cargo run --release`.")?;
+    }
     output::line("In another terminal:")?;
     let mut transport = "-plaintext".to_owned();
     if let Some(file) = cluster.credential() {
