@@ -50,7 +50,7 @@ impl Drop for SessionGuard {
         };
         let client = self.session.client;
         let (sender, receiver) = std::sync::mpsc::channel::<()>();
-        runtime.spawn(async move {
+        pando_rpc::spawn_on(&runtime, async move {
             let _ = mon.end_session(client, false).await;
             drop(sender);
         });

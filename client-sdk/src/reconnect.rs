@@ -158,7 +158,7 @@ impl<S: InSession> Renewal<S> {
         F: Future<Output = Result<S>> + Send,
     {
         let (sender, state) = watch::channel(State { session: first, failure: None });
-        let task = tokio::spawn(async move {
+        let task = pando_rpc::spawn(async move {
             tokio::select! {
                 biased;
                 () = sender.closed() => {}

@@ -21,7 +21,7 @@ impl<T> SyncFuture<T> {
     where
         T: Send + 'static,
     {
-        let task = tokio::spawn(self.into_future());
+        let task = pando_rpc::spawn(self.into_future());
         Self::new(async { task.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string()))) })
     }
 

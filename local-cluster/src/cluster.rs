@@ -378,7 +378,7 @@ fn take(daemons: &mut BTreeMap<u32, Daemon>, number: u32, kind: &str) -> Result<
 
 /// Runs all futures at the same time, and returns their results in order.
 async fn join(starting: Vec<start::Starting>) -> Vec<Result<Daemon, Error>> {
-    let running: Vec<_> = starting.into_iter().map(tokio::spawn).collect();
+    let running: Vec<_> = starting.into_iter().map(pando_rpc::spawn).collect();
     let mut results = Vec::with_capacity(running.len());
     for task in running {
         results.push(task.await.unwrap_or_else(|error| Err(Error::new(Reason::Internal, error.to_string()))));

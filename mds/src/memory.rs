@@ -213,7 +213,7 @@ impl Memory {
 
 /// Frees a cache in slices, because a large one takes long (R27).
 pub(crate) fn discard_cache(mut namespace: Namespace) {
-    tokio::spawn(async move {
+    pando_rpc::spawn(async move {
         namespace.set_budget(0);
         while namespace.evict(NODES_PER_DISCARD) {
             tokio::task::yield_now().await;

@@ -171,7 +171,7 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
     ));
     handle.tasks.push(spawn_watched(&registry, "the task that spreads directories", spread_all(Arc::clone(&registry))));
     if let Some(port) = http {
-        handle.tasks.push(tokio::spawn(metrics::serve(port, Arc::clone(&registry), loads)));
+        handle.tasks.push(pando_rpc::spawn(metrics::serve(port, Arc::clone(&registry), loads)));
     }
     let shutdown = env.shutdown.clone();
     handle.tasks.push(tokio::task::spawn_local(async move {

@@ -129,7 +129,7 @@ impl SubtreeRegistry {
             Ok(None) => {}
             Ok(Some(number)) => {
                 let registry = Arc::clone(self);
-                tokio::spawn(async move {
+                pando_rpc::spawn(async move {
                     tokio::time::sleep(PENDING_TIMEOUT).await;
                     let waiting = registry.pending.give_up(successor, number);
                     waiting.into_iter().for_each(|submit| registry.refuse(successor, submit));

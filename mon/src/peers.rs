@@ -86,7 +86,7 @@ impl Peer {
             question: Arc::clone(&question),
             last_call: Arc::clone(&last_call),
         };
-        tokio::spawn(sender.run(receiver));
+        pando_rpc::spawn(sender.run(receiver));
         Some(Self { address: address.to_owned(), channel, queue, question, last_call })
     }
 

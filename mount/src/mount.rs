@@ -235,11 +235,11 @@ impl Mount {
         let left = Arc::clone(&leave);
         let aborted = point.clone();
         let state = Arc::downgrade(&mounted);
-        let ended = tokio::spawn(async move {
-            let names = tokio::spawn(Arc::clone(&kernel).watch_names());
-            let pages = tokio::spawn(Arc::clone(&kernel).watch_pages(connection.clone()));
+        let ended = pando_rpc::spawn(async move {
+            let names = pando_rpc::spawn(Arc::clone(&kernel).watch_names());
+            let pages = pando_rpc::spawn(Arc::clone(&kernel).watch_pages(connection.clone()));
             let snapshot = crate::snapshots::watch::start(&mounted);
-            let metrics = tokio::spawn(serve_metrics(http, mounted));
+            let metrics = pando_rpc::spawn(serve_metrics(http, mounted));
             let served = tokio::select! {
                 biased;
                 served = tokio::task::spawn_blocking(move || session.run()) => joined(served),

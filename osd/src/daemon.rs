@@ -208,7 +208,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     let asked = Arc::clone(&osd);
     let removals = move |members| {
         let osd = Arc::clone(&asked);
-        tokio::spawn(async move { osd.change_members(members).await });
+        pando_rpc::spawn(async move { osd.change_members(members).await });
     };
     let watched = osd.disk.clone();
     let scrubber = Scrubber::new(Arc::clone(&osd), Arc::clone(&env.clock));
@@ -222,17 +222,18 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
     });
     mon.heartbeat_osd(me, registered.incarnation, lease, &env, usage, Arc::new(removals));
 
-    let metrics = http.map(|port| tokio::spawn(crate::metrics::serve(port, Arc::clone(&osd), Arc::clone(&scrubber))));
+    let metrics =
+        http.map(|port| pando_rpc::spawn(crate::metrics::serve(port, Arc::clone(&osd), Arc::clone(&scrubber))));
     let routes = services::routes(&osd).await;
     let failure = Arc::clone(&osd.failure);
-    let stopped = tokio::spawn(async move {
+    let stopped = pando_rpc::spawn(async move {
         let threads = pando_rpc::DataThreads::new(if osd.config.inline_io { 0 } else { osd.config.data_threads });
         let serving =
             pando_rpc::serve_with_threads(threads, listener, routes, env.shutdown.clone(), osd.map.subscribe());
-        let serving = tokio::spawn(serving);
+        let serving = pando_rpc::spawn(serving);
         let saving = saver.bucket_writer(directory.uuid(), osd.bucket.subscribe());
-        let following = tokio::spawn(follow_map(Arc::clone(&osd), saver));
-        let watching = tokio::spawn(watch_space(Arc::clone(&osd)));
+        let following = pando_rpc::spawn(follow_map(Arc::clone(&osd), saver));
+        let watching = pando_rpc::spawn(watch_space(Arc::clone(&osd)));
         tokio::select! {
             biased;
             () = env.shutdown.stopped() => {}

@@ -108,7 +108,7 @@ impl Links {
             Some(None) => {}
             None => {
                 outgoing.insert(to, None);
-                tokio::spawn(keep_open(Arc::clone(osd), to));
+                pando_rpc::spawn(keep_open(Arc::clone(osd), to));
             }
         }
     }

@@ -215,7 +215,7 @@ async fn serve(config: Config, env: Env) -> anyhow::Result<()> {
     let mut signals = StopSignals::watch()?;
     pando_rpc::limit_stop_time(shutdown.clone())?;
     pando_rpc::say!("{} listens on {}", handle.id(), handle.address());
-    tokio::spawn(async move {
+    pando_rpc::spawn(async move {
         signals.next().await;
         shutdown.stop();
     });

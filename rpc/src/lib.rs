@@ -12,6 +12,7 @@
 //! | [`bulk`], [`DataThreads`] | calls whose data are not copied; the threads that carry them |
 //! | [`directory`] | data directories that survive a power failure |
 //! | [`awaited`] | what a slow call waits for |
+//! | [`spawn`], [`spawn_on`] | tasks that cost little time to compile |
 //! | [`Backoff`] | growing pauses between attempts |
 //! | [`ParallelWalk`] | a limited number of calls at a time, for the walks through trees |
 //! | [`log`] | log output of programs |
@@ -46,6 +47,7 @@ mod rough_duration;
 pub mod server;
 mod shutdown;
 pub mod signals;
+mod tasks;
 pub mod tls;
 
 use std::net::SocketAddr;
@@ -73,6 +75,7 @@ pub use server::{
 };
 pub use shutdown::Shutdown;
 pub use signals::{StopSignals, limit_stop_time};
+pub use tasks::{spawn, spawn_on};
 
 /// The environment of a daemon.
 #[derive(Clone)]

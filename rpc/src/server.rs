@@ -106,7 +106,7 @@ async fn serve_within(
     let mut incoming = listener.incoming;
     while let Some(Some(accepted)) = shutdown.run_until_stopped(incoming.next()).await {
         if let Some(io) = admission.admit(accepted) {
-            tokio::spawn(connection::serve(io, routes.clone(), Arc::downgrade(&threads), stop.subscribe()));
+            crate::spawn(connection::serve(io, routes.clone(), Arc::downgrade(&threads), stop.subscribe()));
         }
     }
     drop(incoming);

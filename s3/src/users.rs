@@ -141,7 +141,7 @@ impl Users {
             told = problems;
             for user in before {
                 if !self.find(&user.key.access_key).is_ok_and(|now| Arc::ptr_eq(&now, &user)) {
-                    tokio::spawn(async move { user.close().await });
+                    pando_rpc::spawn(async move { user.close().await });
                 }
             }
             tokio::time::sleep(RELOAD_INTERVAL).await;

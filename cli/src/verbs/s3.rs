@@ -106,7 +106,7 @@ impl Running {
         let metrics = metrics_port.as_ref().map(|port| format!("{}metrics", port.url()));
         if let Some(port) = metrics_port {
             let scrape = gateway.scraper();
-            tokio::spawn(port.serve(pando_metrics::routes(Arc::new(move |_| Ok(scrape())))));
+            pando_rpc::spawn(port.serve(pando_metrics::routes(Arc::new(move |_| Ok(scrape())))));
         }
         let shutdown = Shutdown::default();
         Ok(Self { url: gateway.url(), metrics, key, task: threads.spawn(gateway.serve(shutdown.clone())), shutdown })

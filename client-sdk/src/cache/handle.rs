@@ -178,7 +178,7 @@ impl Cache {
     /// Runs a task until the session ends.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> tokio::task::AbortHandle {
         let client = self.0.client.clone();
-        let running = tokio::spawn(async move {
+        let running = pando_rpc::spawn(async move {
             tokio::select! {
                 biased;
                 () = client.ended() => {}

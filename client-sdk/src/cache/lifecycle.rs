@@ -22,7 +22,7 @@ impl Cache {
         client.session().announce_handles(client.deadline()).await?;
         let cache = Self::new(client, options, outer);
         // This task outlives the session, because it cleans up after the end.
-        tokio::spawn(cache.clone().maintain());
+        pando_rpc::spawn(cache.clone().maintain());
         cache.spawn(cache.clone().watch_space());
         Ok(cache)
     }

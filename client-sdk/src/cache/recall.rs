@@ -19,7 +19,7 @@ const REGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn await_briefly(registration: impl Future<Output = ()> + Send + 'static) {
     let mut registration = Box::pin(registration);
     if tokio::time::timeout(REGISTER_TIMEOUT, &mut registration).await.is_err() {
-        tokio::spawn(registration);
+        pando_rpc::spawn(registration);
     }
 }
 

@@ -167,7 +167,7 @@ impl SnapshotCache {
                     let client = client.clone();
                     let next = dir.entry(&name);
                     let listing = async move { drop(this.list(&client, &next, &[], true).await) };
-                    tokio::spawn(async move { *running.get_or_init(|| listing).await });
+                    pando_rpc::spawn(async move { *running.get_or_init(|| listing).await });
                 }
             }
         }
@@ -374,7 +374,7 @@ impl SnapshotFile {
             for fetch in fetches {
                 let file = Arc::clone(&self.file);
                 let std::ops::Range { start, end } = fetch.range;
-                tokio::spawn(fetch.run(async move { file.read_at(start, (end - start) as usize).await.ok() }));
+                pando_rpc::spawn(fetch.run(async move { file.read_at(start, (end - start) as usize).await.ok() }));
             }
             if let Some(prefetched) = prefetched
                 && let Some(data) = waiting_for("an OSD", prefetched.wait()).await

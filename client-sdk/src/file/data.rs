@@ -492,7 +492,7 @@ impl OpenFile {
         // The first poll queues the close before later requests of the caller. So a file that the caller removes next
         // is not open any more.
         if closing.as_mut().now_or_never().is_none() {
-            tokio::spawn(closing);
+            pando_rpc::spawn(closing);
         }
     }
 
@@ -540,7 +540,7 @@ impl Drop for OpenFile {
     fn drop(&mut self) {
         let Some(closing) = self.closing() else { return };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        runtime.spawn(closing);
+        pando_rpc::spawn_on(&runtime, closing);
     }
 }
 

@@ -472,7 +472,7 @@ impl Drop for File {
             self.start_writing(false);
             self.writing.take()
         };
-        runtime.spawn(async move {
+        pando_rpc::spawn_on(&runtime, async move {
             for write in [first, rest].into_iter().flatten() {
                 if let Err(error) = write.into_future().await {
                     tracing::warn!(%error, "a file was dropped before it was flushed, and its last bytes are lost");

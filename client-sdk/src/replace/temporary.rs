@@ -76,7 +76,7 @@ impl Drop for Temporary {
         if let (true, Ok(runtime)) = (may_exist, tokio::runtime::Handle::try_current()) {
             let client = self.client.clone();
             let path = std::mem::take(&mut self.path);
-            runtime.spawn(async move { remove(&client, &path).await });
+            pando_rpc::spawn_on(&runtime, async move { remove(&client, &path).await });
         }
     }
 }

@@ -477,6 +477,6 @@ impl Drop for Call {
         call.targets = self.targets.take();
         call.sent = self.sent;
         call.is_cleanup = true;
-        runtime.spawn(call.clean_up(handle));
+        pando_rpc::spawn_on(&runtime, call.clean_up(handle));
     }
 }

@@ -57,7 +57,7 @@ impl RankConnection {
             is_closed: watch::Sender::new(false),
         });
         let task = ConnectionTask { session, rank, connection: Arc::clone(&connection) };
-        tokio::spawn(async move {
+        pando_rpc::spawn(async move {
             let shutdown = task.session.shutdown.clone();
             let connection = Arc::clone(&task.connection);
             shutdown.run_until_stopped(task.run()).await;

@@ -334,7 +334,7 @@ impl Session {
     /// streams stay open also without calls, because their keep-alives renew the session at the ranks.
     pub fn spawn_background(self: &Arc<Self>) {
         let session = Arc::clone(self);
-        tokio::spawn(async move {
+        pando_rpc::spawn(async move {
             let mut map = session.map.clone();
             let maintain = async {
                 loop {

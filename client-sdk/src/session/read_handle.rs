@@ -42,7 +42,7 @@ impl Session {
         let opened: Vec<_> = inodes.iter().map(open).collect();
         if !opened.is_empty() {
             let registering = Arc::clone(self).register(subtree, opened.clone());
-            let _ = tokio::spawn(registering).await;
+            let _ = pando_rpc::spawn(registering).await;
         }
         opened
     }
@@ -79,7 +79,7 @@ impl Drop for ReadHandle {
         self.session.start_closing(handle);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let session = Arc::clone(&self.session);
-            runtime.spawn(async move {
+            pando_rpc::spawn_on(&runtime, async move {
                 session.close_handle(CloseRequest { handle, report: None, ino }, CLOSE_TIMEOUT).await
             });
         }

@@ -44,7 +44,7 @@ impl Session {
 
     pub(super) fn start_reclaim(self: &Arc<Self>, subtree: SubtreeId) {
         let session = Arc::clone(self);
-        tokio::spawn(async move { session.shutdown.run_until_stopped(session.reclaim(subtree)).await });
+        pando_rpc::spawn(async move { session.shutdown.run_until_stopped(session.reclaim(subtree)).await });
     }
 
     /// Waits until the owner of a subtree knows our handles. Returns the number of the last reclaim round.

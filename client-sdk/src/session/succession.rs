@@ -118,7 +118,7 @@ impl Session {
             closes.insert(handle, CloseRequest { handle, report: None, ino });
         }
         let session = Arc::clone(self);
-        tokio::spawn(async move {
+        pando_rpc::spawn(async move {
             let close = |request| session.close_handle(request, CLOSE_TIMEOUT);
             futures_util::stream::iter(closes.into_values()).for_each_concurrent(MAX_PARALLEL_CLOSES, close).await;
         });

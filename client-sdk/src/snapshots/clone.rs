@@ -86,7 +86,7 @@ impl Cleanup {
 impl Drop for Cleanup {
     fn drop(&mut self) {
         if let Some((work, runtime)) = self.0.take().zip(tokio::runtime::Handle::try_current().ok()) {
-            runtime.spawn(work);
+            pando_rpc::spawn_on(&runtime, work);
         }
     }
 }

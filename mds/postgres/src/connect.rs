@@ -118,7 +118,7 @@ async fn connect(address: &Address, failure: &Failure) -> Result<Client, tokio_p
         };
         failure.send_replace(Some(error));
     };
-    tokio::spawn(async move {
+    pando_rpc::spawn(async move {
         tokio::select! {
             biased;
             _ = failed.wait_for(Option::is_some) => {}

@@ -59,7 +59,7 @@ impl Database {
     pub fn new(url: &str, owner: Owner) -> Self {
         let (state, changes) = watch::channel(State::default());
         let (url, shared) = (url.to_owned(), state.clone());
-        tokio::spawn(async move {
+        pando_rpc::spawn(async move {
             tokio::select! {
                 () = shared.closed() => {}
                 () = keep_connected(&url, owner, &shared) => {}

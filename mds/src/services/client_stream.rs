@@ -62,7 +62,7 @@ impl SessionService for Sessions {
             queued_bytes: Arc::clone(&queued_bytes),
             read_error: Some(read_error),
         };
-        tokio::spawn(async move {
+        pando_rpc::spawn(async move {
             let shutdown = registry.shutdown.clone();
             let ended = tokio::select! {
                 biased;

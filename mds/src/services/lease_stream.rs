@@ -72,7 +72,7 @@ impl LeaseService for LeaseStreams {
             }
         };
         let shutdown = self.registry.shutdown.clone();
-        tokio::spawn(async move { shutdown.run_until_stopped(forwarding).await });
+        pando_rpc::spawn(async move { shutdown.run_until_stopped(forwarding).await });
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 }

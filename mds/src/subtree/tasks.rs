@@ -1,6 +1,7 @@
 //! Work of the actor outside its turns. The result of a task comes back as an [`Event`].
 
 use std::collections::VecDeque;
+use std::pin::Pin;
 use std::time::Duration;
 
 use actix::Addr;
@@ -24,6 +25,11 @@ impl Tasks {
 
     /// Runs work outside the turns. Its result comes back as an event.
     pub fn spawn(&mut self, work: impl Future<Output = Event> + 'static) {
+        self.spawn_boxed(Box::pin(work));
+    }
+
+    /// tokio's code for a task is large, so all kinds of work share one type.
+    fn spawn_boxed(&mut self, work: Pin<Box<dyn Future<Output = Event>>>) {
         let address = self.address.clone();
         self.running.spawn_local(async move {
             let event = work.await;

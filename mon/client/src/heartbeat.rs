@@ -149,13 +149,13 @@ impl MonClient {
                 }
             }
         };
-        tokio::spawn(async move { shutdown.run_until_stopped(reporting).await });
+        pando_rpc::spawn(async move { shutdown.run_until_stopped(reporting).await });
     }
 }
 
 fn spawn(client: MonClient, daemon: Daemon, incarnation: u64, lease: Arc<Lease>, env: Env, report: Report) {
     let task = HeartbeatTask { client, daemon, incarnation, lease, env, report };
-    tokio::spawn(async move {
+    pando_rpc::spawn(async move {
         let shutdown = task.env.shutdown.clone();
         shutdown.run_until_stopped(task.run()).await;
     });

@@ -95,7 +95,7 @@ fn spawn(client: MonClient, initial: Arc<ClusterMap>, shutdown: Shutdown) -> Map
     let lost = Arc::new(OnceLock::new());
     let (needed, needs) = watch::channel(Epoch(0));
     let watch = MapWatch { receiver, lost: Arc::clone(&lost), needed };
-    tokio::spawn(async move {
+    pando_rpc::spawn(async move {
         let gone = shutdown.run_until_stopped(follow(client, sender, needs)).await.flatten();
         if let Some(error) = gone {
             tracing::error!(%error, "stopping");

@@ -179,7 +179,7 @@ impl Mounted {
             let call = Call::continued(Arc::clone(self), RequestId(id), thread as u32, ino);
             let notes = (found.keep(), self.notes.add(Kind::Request, &[id]));
             let mount = Arc::clone(self);
-            tokio::spawn(async move {
+            pando_rpc::spawn(async move {
                 let mut locking = Box::pin(call.set_lock(FileHandle(handle), Ok(lock_from_words(lock)), true));
                 let outcome = loop {
                     match tokio::time::timeout(SIGNAL_CHECK_INTERVAL, &mut locking).await {

@@ -29,7 +29,7 @@ impl KernelCache {
     /// Removes a name that is gone from the cluster. That also detaches the file systems that are mounted below it.
     pub async fn remove_name(self: &Arc<Self>, Place { parent, name }: Place) {
         let this = Arc::clone(self);
-        let removing = tokio::spawn(async move {
+        let removing = pando_rpc::spawn(async move {
             let _thread = this.threads.acquire().await;
             while this.tables.lock().names.is_busy(parent) {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -130,7 +130,7 @@ impl KernelCache {
 
     pub(super) fn start_expiry(self: &Arc<Self>, table: &mut NameTable, dir: u64, names: Names) {
         if table.add_to_expiry(dir, names) {
-            tokio::spawn(Arc::clone(self).expire_all(dir));
+            pando_rpc::spawn(Arc::clone(self).expire_all(dir));
         }
     }
 

@@ -141,7 +141,7 @@ impl MountedFile {
             return;
         };
         let open = Arc::downgrade(self);
-        tokio::spawn(async move {
+        pando_rpc::spawn(async move {
             tokio::time::sleep(PIECE_TIMEOUT).await;
             let is_stuck =
                 |open: &Arc<MountedFile>| open.appends.state.lock().joining.as_ref().is_some_and(|it| it.rest == rest);

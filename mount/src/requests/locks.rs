@@ -166,7 +166,7 @@ impl Call {
         });
         // The first poll queues the work before later requests of the kernel.
         if releasing.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
-            let _ = tokio::spawn(releasing).await;
+            let _ = pando_rpc::spawn(releasing).await;
         }
     }
 }

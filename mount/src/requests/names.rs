@@ -144,7 +144,7 @@ impl Call {
             if let Some(file) = found.value.as_ref().filter(|found| is_retry && found.is_file()) {
                 match Box::pin(cache.inode(file.ino(), Caller::default()).open(false, 0)).await.map_err(errno) {
                     Err(Errno::ESTALE) => continue,
-                    file => drop(tokio::spawn(async move { (tokio::time::sleep(RETRY_TIME).await, drop(file)) })),
+                    file => drop(pando_rpc::spawn(async move { (tokio::time::sleep(RETRY_TIME).await, drop(file)) })),
                 }
                 self.mount.retrying.lock().pop(&self.pid);
             }

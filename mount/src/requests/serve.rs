@@ -1,12 +1,13 @@
 //! The run of one request: its thread, its log, and its end by a deadline or a signal.
 
+use std::any::Any;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use fuser::{Errno, INodeNo, Request};
+use fuser::{Errno, INodeNo, Request, RequestId};
 use pando_client::OuterCache as _;
 use pando_rpc::awaited::label_of;
 use tokio::sync::watch;
@@ -42,7 +43,7 @@ pub struct Target<'t> {
 ///
 /// The work begins on the thread that has read the request, because a hop to another thread costs more than an answer
 /// from the cache. Work that has to wait continues on the runtime.
-pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
+pub fn serve<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     mount: &Arc<Mounted>,
     request: &Request,
     target: Target<'_>,
@@ -64,10 +65,10 @@ pub fn serve<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     }
 }
 
-fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
+fn begin<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     mount: &Arc<Mounted>,
     request: &Request,
-    Target { operation, ino, locked, is_direct, .. }: Target<'_>,
+    target: Target<'_>,
     began: Instant,
     work: impl FnOnce(Call) -> F,
     reply: impl FnOnce(Result<T>) + Send + 'static,
@@ -75,6 +76,7 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     if mount.kernel.is_ending() {
         return reply(Err(Errno::ENOTCONN));
     }
+    let Target { operation, ino, locked, .. } = target;
     let id = request.request_id();
     let pid = request.pid();
     let ino = mount.kernel.to_cluster(ino);
@@ -98,6 +100,35 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
         count_request(mount, operation, began, outcome.as_ref().err());
         return reply(outcome);
     }
+    let unbox = |value: Value| *value.downcast().expect("the work has made this type");
+    let waiting = Waiting {
+        id,
+        pid,
+        ino,
+        began,
+        work: Box::pin(async move { work.await.map(|value| Box::new(value) as Value) }),
+        reply: Box::new(move |outcome| reply(outcome.map(unbox))),
+    };
+    continue_on_runtime(mount, target, waiting);
+}
+
+/// The result of any operation.
+type Value = Box<dyn Any + Send>;
+
+/// A request whose work has to wait. With the boxes, the code for that is compiled once for all operations.
+struct Waiting {
+    id: RequestId,
+    pid: u32,
+    /// The number of the inode in the cluster.
+    ino: u64,
+    began: Instant,
+    work: Pin<Box<dyn Future<Output = Result<Value>> + Send>>,
+    reply: Box<dyn FnOnce(Result<Value>) + Send>,
+}
+
+fn continue_on_runtime(mount: &Arc<Mounted>, target: Target<'_>, waiting: Waiting) {
+    let Target { operation, locked, is_direct, .. } = target;
+    let Waiting { id, pid, ino, began, work, reply } = waiting;
     if let Some(metrics) = &mount.metrics {
         metrics.misses.with_label_values(&[operation]).inc();
     }
@@ -111,7 +142,7 @@ fn begin<T: Send, F: Future<Output = Result<T>> + Send + 'static>(
     let (signal, signalled) = watch::channel(false);
     mount.waiting.lock().insert(id, signal);
     let mount = Arc::clone(mount);
-    tokio::spawn(async move {
+    pando_rpc::spawn(async move {
         let finished = tokio::select! {
             biased;
             outcome = log_if_slow(work, &mount, operation, ino, pid) => Ok(outcome),

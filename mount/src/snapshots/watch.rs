@@ -21,7 +21,7 @@ const REPLY_TIME: Duration = Duration::from_secs(1);
 pub fn start(mount: &Arc<Mounted>) -> Option<tokio::task::JoinHandle<()>> {
     let top = mount.one_snapshot.clone()?;
     enable(mount);
-    Some(tokio::spawn(watch(Arc::clone(mount), top)))
+    Some(pando_rpc::spawn(watch(Arc::clone(mount), top)))
 }
 
 fn enable(mount: &Mounted) {

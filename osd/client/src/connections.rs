@@ -225,7 +225,7 @@ async fn open_stream(channel: OsdChannel) -> Result<RecordPipe, Error> {
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let incoming = client.stream(frames).await.map_err(|status| osd_error(&status))?.into_inner();
-    tokio::spawn(read_replies(incoming, replies));
+    pando_rpc::spawn(read_replies(incoming, replies));
     Ok(calls)
 }
 

@@ -64,7 +64,7 @@ impl DataConnections {
                 // A channel connects on the runtime that has created it.
                 let _runtime = seat.runtime.enter();
                 let channel = pando_rpc::channel_with(&self.net, address, Keepalive::BULK)?;
-                tokio::spawn(close_when_idle(Arc::downgrade(&self.open), place.key().clone()));
+                pando_rpc::spawn(close_when_idle(Arc::downgrade(&self.open), place.key().clone()));
                 Ok(place.insert(DataConnection { channel, is_used: true }).channel.clone())
             }
         }

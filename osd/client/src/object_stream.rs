@@ -82,7 +82,7 @@ impl ObjectStream {
                 *phase = Phase::Opening;
                 // A runtime that shuts down drops the task at once, and its guard takes the lock.
                 drop(phase);
-                tokio::spawn(run(CloseGuard(Arc::downgrade(self)), connect()));
+                pando_rpc::spawn(run(CloseGuard(Arc::downgrade(self)), connect()));
             }
         }
         None

@@ -320,7 +320,7 @@ impl ObjectClient {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         for numbered in self.shared.sequences.take_uncancelled() {
             let cancellation = Cancellation::new(Arc::downgrade(&self.shared), numbered);
-            runtime.spawn(cancellation.run(self.shared.map.clone(), self.shared.shutdown.clone()));
+            pando_rpc::spawn_on(&runtime, cancellation.run(self.shared.map.clone(), self.shared.shutdown.clone()));
         }
     }
 

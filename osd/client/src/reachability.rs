@@ -79,7 +79,7 @@ impl Reachability {
             return;
         }
         let (this, links) = (self.clone(), links.clone());
-        tokio::spawn(async move {
+        pando_rpc::spawn(async move {
             tokio::select! {
                 () = this.shutdown.stopped() => {}
                 () = this.until_reached(osd) => links.opened(osd),

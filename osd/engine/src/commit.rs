@@ -220,8 +220,8 @@ impl GroupCommit {
     pub fn threaded(engine: Arc<dyn Engine>, limits: Limits, reads: ReadCounter) -> Result<Self, EngineError> {
         let group = GroupState::new(limits, reads);
         let (outcomes, to_hand_out) = mpsc::unbounded_channel();
-        tokio::spawn(run::deliver_outcomes(to_hand_out));
-        tokio::spawn(run::start_commits(Arc::clone(&group), Arc::downgrade(&engine)));
+        pando_rpc::spawn(run::deliver_outcomes(to_hand_out));
+        pando_rpc::spawn(run::start_commits(Arc::clone(&group), Arc::downgrade(&engine)));
         let thread = Arc::clone(&group);
         let packers = engine.compression().map(Packers::new);
         std::thread::Builder::new()
@@ -235,7 +235,7 @@ impl GroupCommit {
     /// clock. For simulation: a crash during the sleep loses the batch, as a crash during a sync may.
     pub fn inline(engine: Arc<dyn Engine>, sync_latency: Duration) -> Self {
         let group = GroupState::new(Limits::default(), ReadCounter::default());
-        tokio::spawn(run::task(Arc::clone(&group), engine, sync_latency));
+        pando_rpc::spawn(run::task(Arc::clone(&group), engine, sync_latency));
         Self { handle: Arc::new(Handle { group, packers: None }) }
     }
 

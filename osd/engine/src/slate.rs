@@ -140,7 +140,7 @@ impl SlateEngine {
         let deleted_bytes = shrink::deleted_bytes(&db).await.map_err(engine_error)?.into();
         let activity = Arc::new(Activity { deleted_bytes, ..Activity::default() });
         let shrinker =
-            tokio::spawn(Shrinker { db: db.clone(), admin, activity: Arc::clone(&activity), idle_time }.run())
+            pando_rpc::spawn(Shrinker { db: db.clone(), admin, activity: Arc::clone(&activity), idle_time }.run())
                 .abort_handle();
         Ok(Self {
             db,

@@ -132,7 +132,7 @@ impl Database {
 /// Serves a shared placement group whenever the map names this OSD. Never returns.
 pub(super) async fn run(osd: &Arc<Osd>, id: PgId, inputs: &mut mpsc::Receiver<Input>) {
     let disk = osd.disk.clone();
-    tokio::spawn(async move {
+    pando_rpc::spawn(async move {
         if let Err(error) = delete_copy(&disk, id).await {
             tracing::warn!(pg = %id, %error, "the former copy on the disk stays until the next start");
         }

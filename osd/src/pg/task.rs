@@ -44,7 +44,7 @@ const LARGE_COMMIT_BYTES: usize = 64 << 10;
 pub(crate) fn spawn(osd: &Arc<Osd>, id: PgId, view: Arc<MapView>) -> mpsc::Sender<Input> {
     let (sender, inputs) = mpsc::channel(MAX_QUEUED_INPUTS);
     let osd = Arc::clone(osd);
-    tokio::spawn(async move {
+    pando_rpc::spawn(async move {
         let stopped = osd.shutdown.clone();
         stopped.run_until_stopped(run(osd, id, view, inputs)).await;
     });

@@ -95,7 +95,7 @@ impl RecordService for Records {
         let (sender, receiver) = queue::coalescing(MAX_QUEUED_REPLIES, MAX_FRAME_REPLIES);
         let records = Self(Arc::clone(&self.0));
         let stopped = self.0.shutdown.clone();
-        tokio::spawn(async move {
+        pando_rpc::spawn(async move {
             let reading = async {
                 // The client notices a broken stream on its own side.
                 while let Ok(Some(frame)) = frames.message().await {

@@ -27,7 +27,7 @@ impl ReplicationService for Replication {
         let (queue, frames) = links::frames();
         let osd = Arc::clone(&self.0);
         let stopped = osd.shutdown.clone();
-        tokio::spawn(async move { stopped.run_until_stopped(serve_stream(osd, incoming, queue)).await });
+        pando_rpc::spawn(async move { stopped.run_until_stopped(serve_stream(osd, incoming, queue)).await });
         Ok(Response::new(Box::pin(frames.map(Ok))))
     }
 }

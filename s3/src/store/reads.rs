@@ -156,7 +156,7 @@ impl Content {
             async move {
                 let length = piece_bytes.min(open.range.end - start);
                 let reserved = open.memory.reserve(length).await?;
-                let task = tokio::spawn(async move {
+                let task = pando_rpc::spawn(async move {
                     let data = open.file.read_at(start, length as usize).await?;
                     let is_last = start + length == open.range.end;
                     if data.len() as u64 == length {

@@ -52,7 +52,7 @@ impl Report {
         print_note(&format!("the metrics are at {}metrics", port.url()), 0, 0);
         let report = Arc::clone(self);
         let metrics = Metrics::new("mirror");
-        tokio::spawn(port.serve(pando_metrics::routes(Arc::new(move |caller| {
+        pando_rpc::spawn(port.serve(pando_metrics::routes(Arc::new(move |caller| {
             pando_metrics::check_member(caller, &report.map.borrow().access)?;
             Ok(report.add_figures(metrics.scrape()))
         }))));

@@ -105,7 +105,7 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
         }
     }
     let patient = client.with_deadline(job.args.max_outage);
-    let mut links = tokio::spawn(warn_of_links(client.clone(), source));
+    let mut links = pando_rpc::spawn(warn_of_links(client.clone(), source));
     let (ending, served) = match mount::start(&session.mons(), &path, job.at, &job.options).await {
         Ok(mut mount) => {
             let changes = mount.change_counter();

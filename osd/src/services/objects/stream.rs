@@ -48,7 +48,7 @@ impl ObjectStream {
         let (replies, queued) = queue::coalescing(MAX_OPEN_REQUESTS, MAX_FRAME_REPLIES);
         // The task ends when the connection drops the stream of replies, and with it this sender.
         let (alive, ended) = tokio::sync::oneshot::channel::<()>();
-        tokio::spawn(async move {
+        pando_rpc::spawn(async move {
             tokio::select! {
                 biased;
                 _ = ended => {}
