@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use pando_client::Client;
-use pando_cluster_map::balancer::spare_subtree;
 use pando_mds_admin::RetryPolicy;
 use pando_proto::{Epoch, Errno, Error, Reason, SubtreeId};
 
@@ -66,7 +65,6 @@ async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(Su
     if root_at(client, path).await.is_ok() {
         return Err(Error::new(Reason::InvalidRequest, "this is the root of a subtree already").into());
     }
-    make_room_for(session, client, path).await?;
     let subtree = client.split_subtree(path).await?;
     Ok((subtree, session.mon()?.get_map(Epoch(0)).await?.epoch))
 }
@@ -75,36 +73,6 @@ async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(Su
 pub fn in_snapshot() -> Failure {
     let text = "lies in a snapshot, which cannot be changed: name the living directory";
     Error::explained(Errno::EROFS, text.to_owned()).into()
-}
-
-/// Makes room in a full map, if a directory is about to become a subtree.
-pub async fn make_room_for(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
-    let may_be_split = |found: pando_client::Metadata| found.is_dir() && !found.is_in_snapshot();
-    let is_needed =
-        client.map().is_full() && may_be_split(client.metadata(dir).await?) && root_at(client, dir).await.is_err();
-    match if is_needed { make_room(session).await } else { Ok(()) } {
-        // A user may merge no subtrees. The rank does that for its snapshot, or says why it cannot.
-        Err(failure) if failure.errno() == Some(Errno::EPERM) => Ok(()),
-        outcome => outcome,
-    }
-}
-
-/// Merges subtrees of renames and of the balancer until the map has room for one more (R88).
-async fn make_room(session: &Session) -> Result<(), Failure> {
-    loop {
-        let map = session.mon()?.get_map(Epoch(0)).await?;
-        let Some((spare, parent)) = map.is_full().then(|| spare_subtree(&map)).flatten() else { return Ok(()) };
-        let merging = async {
-            session.admin()?.fetch_subtree(spare, map.subtrees[&parent].owner).await?;
-            merge(session, spare).await
-        };
-        // The balancer may have been faster.
-        if let Err(failure) = merging.await
-            && session.mon()?.get_map(Epoch(0)).await?.subtrees.contains_key(&spare)
-        {
-            return Err(failure);
-        }
-    }
 }
 
 /// Asks the owner of a subtree to merge it into its parent. Returns the epoch of a map without the subtree.

@@ -24,7 +24,6 @@ use crate::failure::Failure;
 use crate::interrupts::Interrupts;
 use crate::output::text_of;
 use crate::session::Session;
-use crate::subtrees;
 
 const CONFIG_FILE: &str = "config.json";
 /// The variable with the path of the exported configuration.
@@ -105,7 +104,6 @@ pub async fn run(session: &Session, client: &Client, args: &BackupArgs) -> Resul
     let (source, made) = if found.is_in_snapshot() {
         (args.dir.clone(), None)
     } else {
-        subtrees::make_room_for(session, client, &args.dir).await?;
         let name = format!("backup-{}-{}", snapshot::name_by_time(), client.id().0);
         let made = client.create_temporary_snapshot(&args.dir, &name).await?;
         (made.path_in(&args.dir), Some(made))

@@ -15,7 +15,6 @@ use crate::args::CloneArgs;
 use crate::failure::Failure;
 use crate::output::{object_with, text_of};
 use crate::session::Session;
-use crate::subtrees;
 use crate::tree_copy::Report;
 
 pub async fn run(session: &Session, client: &Client, args: &CloneArgs) -> Result<(), Failure> {
@@ -25,7 +24,6 @@ pub async fn run(session: &Session, client: &Client, args: &CloneArgs) -> Result
     }
     let lifetime = args.keep.and_then(|keep| keep.0).map(CloneLifetime::For);
     if let Some(to) = &args.to {
-        subtrees::make_room_for(session, client, from).await?;
         let options = CloneOptions::default().lifetime(lifetime);
         if args.own {
             let clone = async |maker: &Client| maker.clone_tree_with(from, to, options.as_own(true)).await;

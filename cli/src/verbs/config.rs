@@ -126,7 +126,7 @@ async fn import(session: &Session, client: &Client, config: Config) -> Result<()
         failures.note(admin.set_setting(name, value).await.map(drop).map_err(Failure::from))?;
     }
     for directory in &config.directories {
-        failures.note(import_directory(session, client, directory).await)?;
+        failures.note(import_directory(client, directory).await)?;
     }
     for (name, wanted) in &config.users {
         let adding = async {
@@ -176,7 +176,7 @@ async fn import(session: &Session, client: &Client, config: Config) -> Result<()
     })
 }
 
-async fn import_directory(session: &Session, client: &Client, wanted: &Directory) -> Result<(), Failure> {
+async fn import_directory(client: &Client, wanted: &Directory) -> Result<(), Failure> {
     let path = wanted.path.to_path();
     // A user may have put a symlink where the directory was.
     match user::walk_without_links(client, &path).await {
@@ -184,7 +184,6 @@ async fn import_directory(session: &Session, client: &Client, wanted: &Directory
         walked => _ = walked.map_err(|failure| failure.at(&path))?,
     }
     user::walk_without_links(client, &path).await.map_err(|failure| failure.at(&path))?;
-    crate::subtrees::make_room_for(session, client, &path).await?;
     // A limit that the file does not name stays.
     let named = |limit: u64| Some(limit).filter(|limit| *limit > 0);
     let quota = super::quota::change_of(QuotaLimits {

@@ -47,7 +47,6 @@ pub fn change_of(limits: QuotaLimits) -> QuotaChange {
 }
 
 async fn set(session: &Session, client: &Client, dir: &Path, limits: QuotaLimits) -> Result<(), Failure> {
-    subtrees::make_room_for(session, client, dir).await?;
     client.set_quota(dir, change_of(limits)).await?;
     let QuotaLimits { bytes, files, snapshots, snapshot_bytes, unnamed_bytes } = limits;
     let has_limit = [bytes, files, snapshots, snapshot_bytes, unnamed_bytes].iter().flatten().any(|limit| *limit > 0);

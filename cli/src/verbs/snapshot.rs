@@ -23,7 +23,6 @@ use crate::args::SnapshotCommand;
 use crate::failure::{Failure, Failures};
 use crate::output::{self, nanos, object_with, text_of};
 use crate::session::Session;
-use crate::subtrees;
 
 pub async fn run(session: &Session, client: &Client, command: SnapshotCommand) -> Result<(), Failure> {
     match command {
@@ -65,7 +64,6 @@ fn print_json(dir: &Path, snapshot: &Snapshot) -> Result<(), Failure> {
 }
 
 async fn create(session: &Session, client: &Client, dir: &Path, name: Option<String>) -> Result<(), Failure> {
-    subtrees::make_room_for(session, client, dir).await?;
     let snapshot = client.create_snapshot(dir, &name.unwrap_or_else(name_by_time)).await?;
     let mut path = dir.join(DIRECTORY).join(&snapshot.name);
     if client.symlink_metadata(dir.join(DIRECTORY)).await.is_ok_and(|found| !found.is_in_snapshot()) {
@@ -113,9 +111,6 @@ async fn schedule(
     dir: &Path,
     wanted: Option<SnapshotSchedule>,
 ) -> Result<(), Failure> {
-    if wanted.is_some() {
-        subtrees::make_room_for(session, client, dir).await?;
-    }
     client.schedule_snapshots(dir, wanted).await?;
     print_schedule(session, dir, wanted)
 }

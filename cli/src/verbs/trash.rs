@@ -37,7 +37,6 @@ pub async fn run(session: &Session, client: &Client, command: TrashCommand) -> R
 }
 
 async fn on(session: &Session, client: &Client, dir: &Path, keep: Duration) -> Result<(), Failure> {
-    subtrees::make_room_for(session, client, dir).await?;
     client.set_trash(dir, Some(keep)).await?;
     match session.json {
         true => output::object(object_with(dir, [("keep_seconds", keep.as_secs().into())])),

@@ -11,6 +11,7 @@ mod read_dir;
 mod read_write;
 mod recursive;
 mod snapshot_usage;
+mod subtree_room;
 mod subtree_root;
 mod usage;
 mod walk;

@@ -13,6 +13,7 @@ use pando_proto::mds::{AwaitMapRequest, SplitRequest, Target};
 use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
 use tokio::time::timeout;
 
+use super::subtree_room::make_room;
 use crate::path::{Base, Checked, check, check_name};
 use crate::{Client, Error, ReadDirOptions, Result};
 
@@ -85,11 +86,17 @@ impl Client {
         let root = Ino(found.ino());
         let finding = async {
             loop {
-                let subtree = subtree_with_root(&*mons.get_map(Epoch(0)).await?, root);
+                let map = mons.get_map(Epoch(0)).await?;
+                let subtree = subtree_with_root(&map, root);
                 if subtree.is_some() || !splits {
                     return Ok(subtree);
                 }
-                match self.split_off(Base { ino: root.0, subtree: lasting.start() }, dir).await {
+                let attempt = match make_room(&self.session().net, mons, &map).await {
+                    Ok(true) => continue,
+                    Ok(false) => self.split_off(Base { ino: root.0, subtree: lasting.start() }, dir).await,
+                    Err(error) => Err(error.into()),
+                };
+                match attempt {
                     // The map decides, because another directory may have taken the path.
                     Ok(()) => continue,
                     // `InUse` means that the subtree is being split for another call.

@@ -8,15 +8,12 @@ use pando_proto::{Errno, Error};
 use super::{Beside, Printer, Totals};
 use crate::args::DuArgs;
 use crate::failure::{Failure, Failures};
+use crate::output;
 use crate::session::Session;
 use crate::verbs::on_each;
-use crate::{output, subtrees};
 
 pub async fn track(session: &Session, client: &Client, args: &DuArgs) -> Result<(), Failure> {
     on_each(&args.paths, async |dir| {
-        if args.track {
-            subtrees::make_room_for(session, client, dir).await?;
-        }
         client.track_usage(dir, args.track).await?;
         session.confirm(output::object_with(dir, [("is_tracked", args.track.into())]))
     })

@@ -135,7 +135,7 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
             && ending == Ending::Succeeded
         {
             if outcome.is_ok() {
-                outcome = while_front_lives(&job, workspace::promote(session, &patient, job.args, &path, &since)).await;
+                outcome = while_front_lives(&job, workspace::promote(&patient, job.args, &path, &since)).await;
             }
             kept_for = outcome.is_err().then(|| job.args.keep_on_failure.unwrap_or(UNPROMOTED_TIME));
         }

@@ -14,7 +14,6 @@ use crate::args::RunArgs;
 use crate::failure::Failure;
 use crate::output::text_of;
 use crate::session::Session;
-use crate::subtrees;
 use crate::verbs::clone;
 
 /// The longest wait for the cluster to forget removed snapshots, and the pause between two attempts.
@@ -57,7 +56,7 @@ async fn with_snapshot_room<T>(
 }
 
 /// Returns the path of the source in a snapshot, and that snapshot if a promotion needs it.
-async fn source_of(session: &Session, client: &Client, args: &RunArgs) -> Result<(PathBuf, Option<Snapshot>), Failure> {
+async fn source_of(client: &Client, args: &RunArgs) -> Result<(PathBuf, Option<Snapshot>), Failure> {
     let base = &args.base;
     let found = client.metadata(base).await;
     let found =
@@ -72,7 +71,6 @@ async fn source_of(session: &Session, client: &Client, args: &RunArgs) -> Result
     if found.is_in_snapshot() {
         return Ok((base.clone(), None));
     }
-    subtrees::make_room_for(session, client, base).await?;
     if args.promote {
         let since = with_snapshot_room(args, async || client.snapshot_for_promotion(base).await).await?;
         return Ok((since.path_in(base), Some(since)));
@@ -91,7 +89,7 @@ pub async fn make(session: &Session, client: &Client, args: &RunArgs, users: Use
         let found = client.metadata(parent).await;
         found.map_err(|error| Failure::from(error).hint(Errno::ENOENT, "--in names a directory in the cluster"))?;
     }
-    let (source, since) = source_of(session, client, args).await?;
+    let (source, since) = source_of(client, args).await?;
     let lifetime = CloneLifetime::AfterSession(args.keep_on_failure.unwrap_or_default());
     let options = CloneOptions::default().lifetime(Some(lifetime));
 
@@ -144,14 +142,7 @@ async fn clone_at(
 }
 
 /// Puts the clone in the place of the base.
-pub async fn promote(
-    session: &Session,
-    client: &Client,
-    args: &RunArgs,
-    clone: &Path,
-    since: &Snapshot,
-) -> Result<(), Failure> {
-    subtrees::make_room_for(session, client, clone).await?;
+pub async fn promote(client: &Client, args: &RunArgs, clone: &Path, since: &Snapshot) -> Result<(), Failure> {
     let promoted = with_snapshot_room(args, async || client.promote_with_report(clone, &args.base, since).await).await;
     let promoted = promoted
         .map_err(|error| Failure::from(error).hint(Errno::ECANCELED, "nothing was promoted: run the job again"))?;

@@ -27,6 +27,26 @@ fn r88_the_renames_of_one_team_leave_subtrees_for_all_others() {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
+fn r88_each_command_that_needs_a_subtree_finds_room_in_a_full_map() {
+    run_script(
+        r#"start_cluster --mds 2; pando setting set balancer_mode off
+        pando mkdir /target /quota /trash /tracked /snapshot /schedule /source /base; mkdir job
+        pando subtree split /target
+        for dir in $(seq 20); do pando mkdir /$dir; pando mv /$dir /target/$dir; done
+        when_full() { pando setting set max_subtrees $(pando --json subtree ls | wc -l); pando "$@"; }
+        when_full quota set /quota --files 1
+        when_full trash on /trash
+        when_full du --track /tracked
+        when_full snapshot create /snapshot
+        when_full snapshot schedule /schedule --every 1h --keep 1d
+        when_full clone /source /clone
+        when_full run /base --at job --promote -- touch built; pando stat /base/built
+        pando fsck"#,
+    );
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r88_nested_and_pinned_subtrees_of_renames_leave_room_too() {
     run_script(&format!(
         r#"{TEAMS}

@@ -182,6 +182,22 @@ async fn the_limit_of_subtrees_is_named_and_leaves_no_volume() {
 }
 
 #[tokio::test]
+async fn r88_a_claim_takes_the_place_of_a_subtree_that_a_rename_has_made() {
+    let site = Site::start();
+    let client = site.client().await;
+    site.admin(&["setting", "set", "balancer_mode", "off"]);
+    client.create_dir("/target").await.unwrap();
+    client.split_subtree("/target").await.unwrap();
+    for number in 0..6 {
+        client.create_dir(format!("/{number}")).await.unwrap();
+        client.rename(format!("/{number}"), format!("/target/{number}")).await.unwrap();
+    }
+    let map = client.mon().unwrap().get_map(pando_proto::Epoch(0)).await.unwrap();
+    site.admin(&["setting", "set", "max_subtrees", &map.subtrees.len().to_string()]);
+    site.create(claim("volume", MIB)).await.unwrap();
+}
+
+#[tokio::test]
 async fn clones_and_snapshots_outlive_their_volume() {
     let site = Site::start();
     let client = site.client().await;

@@ -1,0 +1,33 @@
+//! Room for a new subtree in a map that has `max_subtrees` of them (R88).
+
+use std::sync::Arc;
+
+use pando_cluster_map::ClusterMap;
+use pando_cluster_map::balancer::spare_subtree;
+use pando_mon_client::MonClient;
+use pando_proto::mds::MergeRequest;
+use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
+use pando_proto::{Epoch, Error, Reason};
+use pando_rpc::Net;
+
+/// Merges a subtree that a rename or the balancer has made, if the map is full and has one.
+///
+/// Returns true if that subtree is gone, so that the caller has to look at the map again.
+pub(super) async fn make_room(net: &Arc<dyn Net>, mons: &MonClient, map: &ClusterMap) -> Result<bool, Error> {
+    if !map.is_full() {
+        return Ok(false);
+    }
+    let Some((spare, parent)) = spare_subtree(map) else { return Ok(false) };
+    let merging = async {
+        let unserved = || Error::new(Reason::Unavailable, format!("no rank serves {parent}"));
+        let (rank, address) = map.owner(parent).ok_or_else(unserved)?;
+        mons.admin().fetch_subtree(spare, rank).await?;
+        SubtreeServiceClient::new(pando_rpc::channel(net, address)?).merge(MergeRequest { subtree: spare.0 }).await?;
+        Ok(())
+    };
+    match merging.await {
+        // The balancer or another client may have been faster.
+        Err(error) if mons.get_map(Epoch(0)).await?.subtrees.contains_key(&spare) => Err(error),
+        _ => Ok(true),
+    }
+}
