@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use pando_cluster_map::ClusterMap;
 use pando_cluster_map::balancer::spare_subtree;
+use pando_cluster_map::settings::MAX_SUBTREES;
 use pando_mon_client::MonClient;
 use pando_proto::mds::MergeRequest;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
@@ -30,4 +31,12 @@ pub(super) async fn make_room(net: &Arc<dyn Net>, mons: &MonClient, map: &Cluste
         Err(error) if mons.get_map(Epoch(0)).await?.subtrees.contains_key(&spare) => Err(error),
         _ => Ok(true),
     }
+}
+
+/// Returns true if a split was refused for a full map, although the present `map` has room or can get some.
+///
+/// Another client may have taken the place that this one has made, or the rank may have had an older map.
+pub(super) fn is_passing_lack_of_room(refusal: &crate::Error, map: &ClusterMap) -> bool {
+    let is_for_room = refusal.reason() == Reason::TooLarge && refusal.message().contains(MAX_SUBTREES);
+    is_for_room && (!map.is_full() || spare_subtree(map).is_some())
 }

@@ -13,7 +13,7 @@ use pando_proto::mds::{AwaitMapRequest, SplitRequest, Target};
 use pando_proto::{Epoch, Errno, Ino, Rank, Reason, SubtreeId};
 use tokio::time::timeout;
 
-use super::subtree_room::make_room;
+use super::subtree_room::{is_passing_lack_of_room, make_room};
 use crate::path::{Base, Checked, check, check_name};
 use crate::{Client, Error, ReadDirOptions, Result};
 
@@ -107,7 +107,10 @@ impl Client {
                         ) => {}
                     // Another call may have been faster.
                     Err(error) => {
-                        return subtree_with_root(&*mons.get_map(Epoch(0)).await?, root).map(Some).ok_or(error);
+                        let map = mons.get_map(Epoch(0)).await?;
+                        if !is_passing_lack_of_room(&error, &map) {
+                            return subtree_with_root(&map, root).map(Some).ok_or(error);
+                        }
                     }
                 }
                 tokio::time::sleep(RETRY_DELAY).await;

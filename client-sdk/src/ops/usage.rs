@@ -243,7 +243,7 @@ impl Client {
     /// Changes the quota of a directory. The directory becomes a subtree, and cannot be removed while it has a quota.
     /// The call needs the credential of an administrator.
     ///
-    /// Errors: ENOENT, ENOTDIR, EPERM, EACCES; EBUSY if the cluster has `max_subtrees` subtrees.
+    /// Errors: ENOENT, ENOTDIR, EPERM, EACCES; EBUSY if the cluster has `max_subtrees` subtrees that it needs.
     pub async fn set_quota(&self, dir: impl AsRef<Path>, change: QuotaChange) -> Result<()> {
         let QuotaChange { bytes, files, unnamed_bytes, snapshots, snapshot_bytes } = change;
         let sets_any = |limits: &[Option<u64>]| limits.iter().flatten().any(|limit| *limit > 0);

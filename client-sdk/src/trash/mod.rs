@@ -146,7 +146,7 @@ impl Client {
     /// times. The directory becomes a subtree, and cannot be removed while it has a trash. The call needs the credential of
     /// an administrator.
     ///
-    /// Errors: ENOENT, ENOTDIR, EPERM, EACCES; EBUSY if the cluster has `max_subtrees` subtrees.
+    /// Errors: ENOENT, ENOTDIR, EPERM, EACCES; EBUSY if the cluster has `max_subtrees` subtrees that it needs.
     pub async fn set_trash(&self, dir: impl AsRef<Path>, keep: Option<Duration>) -> Result<()> {
         if keep.is_some_and(|keep| !(Duration::from_secs(1)..=pando_cluster_map::MAX_TRASH_TIME).contains(&keep)) {
             return Err(Error::with_message(Errno::EINVAL, "a trash keeps deletions for 1 s to 10 years"));

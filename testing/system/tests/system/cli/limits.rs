@@ -32,7 +32,7 @@ fn r88_each_command_that_needs_a_subtree_finds_room_in_a_full_map() {
         r#"start_cluster --mds 2; pando setting set balancer_mode off
         pando mkdir /target /quota /trash /tracked /snapshot /schedule /source /base; mkdir job
         pando subtree split /target
-        for dir in $(seq 20); do pando mkdir /$dir; pando mv /$dir /target/$dir; done
+        for dir in $(seq 40); do pando mkdir /$dir; pando mv /$dir /target/$dir; done
         when_full() { pando setting set max_subtrees $(pando --json subtree ls | wc -l); pando "$@"; }
         when_full quota set /quota --files 1
         when_full trash on /trash

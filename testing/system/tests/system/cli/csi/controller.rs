@@ -194,7 +194,9 @@ async fn r88_a_claim_takes_the_place_of_a_subtree_that_a_rename_has_made() {
     }
     let map = client.mon().unwrap().get_map(pando_proto::Epoch(0)).await.unwrap();
     site.admin(&["setting", "set", "max_subtrees", &map.subtrees.len().to_string()]);
-    site.create(claim("volume", MIB)).await.unwrap();
+    // Both merge the same subtree first.
+    let (first, second) = tokio::join!(site.create(claim("first", MIB)), site.create(claim("second", MIB)));
+    assert_ne!(first.unwrap().volume_id, second.unwrap().volume_id);
 }
 
 #[tokio::test]
