@@ -30,6 +30,12 @@ start_cluster() {
 # The threads of a process run on for a moment after SIGSTOP.
 is_paused() { ! ps -L -o state= -p "$1" | grep -v T; }
 pause_cluster() { kill -STOP "$cluster" && wait_for is_paused "$cluster"; }
+# After SIGCONT, an OSD could store the waiting data before it notices the full disk. A new one measures the disk first.
+resume_on_full_disk() {
+  kill -KILL "$cluster"; wait "$cluster" || true
+  fallocate -l $(($(df -B1 --output=avail data | tail -1) - (20 << 20))) data/other
+  start_cluster
+}
 # start_mount DIR [OPTIONS]
 start_mount() { mkdir -p "$1" && pando mount --background -o "allow_other,log_file=$1.log,${2:-}" / "$1"; }
 # describe DIR prints everything that a copy keeps. says TEXT COMMAND expects an error.
@@ -128,8 +134,7 @@ fn r61_moved_files_survive_a_disk_that_fills_at_that_moment() {
         # The stopped cluster cannot store the data before the disk is full.
         pause_cluster
         mv source/* a/out; echo ok >a/out/done
-        fallocate -l $(($(df -B1 --output=avail data | tail -1) - (20 << 20))) data/other
-        sleep 1; kill -CONT $cluster
+        resume_on_full_disk
         fails sync a
         fails umount a 2>message; grep -q 'stays mounted.*ENOSPC' message
         fails cp sample a/out/refused
@@ -155,8 +160,7 @@ fn r61_a_directory_whose_data_wait_for_space_can_be_copied_away() {
         sleep 1; ls a/out; cp sample a/out/first; sync a
         pause_cluster
         cp sample a/out/waiting
-        fallocate -l $(($(df -B1 --output=avail data | tail -1) - (20 << 20))) data/other
-        sleep 1; kill -CONT $cluster
+        resume_on_full_disk
         fails sync a
         cp -r a/out copy
         cp sample tree/first; cp sample tree/waiting; diff -r tree copy"#,
@@ -238,8 +242,7 @@ fn r61_a_recall_gives_up_the_waiting_changes_of_its_subtree_and_of_no_other() {
         sleep 1; for dir in $dirs; do cp sample a/$dir/first; done; sync a
         pause_cluster
         for dir in $dirs; do cp sample a/$dir/waiting; done
-        fallocate -l $(($(df -B1 --output=avail data | tail -1) - (20 << 20))) data/other
-        sleep 1; kill -CONT $cluster
+        resume_on_full_disk
         fails sync a
         wait_for pando stat /one/wanted/first
         rm data/other
