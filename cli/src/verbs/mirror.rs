@@ -36,16 +36,24 @@ pub async fn run(session: &Session, command: MirrorCommand) -> Result<(), Failur
 /// An end of a mirror, with the milliseconds on the clock of its cluster.
 type Found = (PathBuf, MirrorReport, u64);
 
+/// Returns the directories that have a snapshot of a mirror. The SDK's lists cannot give the status as well, because they
+/// have neither the interval of a mirror nor the clock of the cluster.
+async fn dirs_with_marks(client: &Client) -> Result<Vec<PathBuf>, Failure> {
+    let lists = client.all_snapshots().await?.into_iter();
+    let marked = lists.filter(|list| list.snapshots.iter().any(|it| Mark::parse(&it.name).is_some()));
+    Ok(marked.map(|list| list.path).collect())
+}
+
 async fn ask_ranks(client: &Client, dir: Option<&Path>) -> Result<Vec<Found>, Failure> {
-    let lists = match dir {
-        Some(dir) => vec![client.snapshots(dir).await?],
-        None => client.all_snapshots().await?,
+    let dirs = match dir {
+        Some(dir) => vec![dir.to_owned()],
+        None => dirs_with_marks(client).await?,
     };
     let mut found = Vec::new();
-    for list in lists.iter().filter(|list| list.snapshots.iter().any(|it| Mark::parse(&it.name).is_some())) {
-        let mirrors = pando_mirror::mirrors_in(client, &list.path).await?;
+    for dir in dirs {
+        let mirrors = pando_mirror::mirrors_in(client, &dir).await?;
         let reports = mirrors.all.iter().map(|status| status.report(String::new(), mirrors.now));
-        found.extend(reports.map(|report| (list.path.clone(), report, millis_of(mirrors.now))));
+        found.extend(reports.map(|report| (dir.clone(), report, millis_of(mirrors.now))));
     }
     Ok(found)
 }
