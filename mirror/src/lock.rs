@@ -30,7 +30,8 @@ fn locks(all: &Snapshots) -> Vec<u32> {
 
 impl Lock {
     /// Takes the lock. Its holder may be dead, so the call waits for as long as the session of such a one lasts.
-    pub async fn take(target: &End, name: &str) -> Result<Self> {
+    /// Before it waits, it calls `on_wait` once with that time.
+    pub async fn take(target: &End, name: &str, on_wait: impl Fn(Duration)) -> Result<Self> {
         let timeout =
             Duration::from_millis(target.dir.client().map().setting_u64(SESSION_TIMEOUT_MILLIS)) + EVICTION_TIME;
         let deadline = Instant::now() + timeout;
@@ -51,7 +52,7 @@ impl Lock {
             // A holder that begins two rounds lives. One may have been under way when it was stopped.
             let rounds = all.marks().map(|mark| mark.millis);
             let first = *first_round.get_or_insert_with(|| {
-                tracing::warn!("a mirror is using the target: waiting up to {} s for it to stop", timeout.as_secs());
+                on_wait(timeout);
                 all.marks().map(|mark| mark.millis).max().unwrap_or(0)
             });
             let later = std::collections::BTreeSet::from_iter(rounds.filter(|millis| *millis > first));

@@ -86,15 +86,15 @@ async fn look_at(source: &End, target: &End) -> Result<Situation> {
 }
 
 impl Mirror {
-    /// Checks the ends, and takes the lock.
+    /// Checks the ends, and takes the lock. If it has to wait for the lock, it calls `on_wait` with the time limit.
     ///
     /// # Errors
     /// A round would be refused, or another mirror is running.
-    pub async fn start(mut source: End, mut target: End, options: Options) -> Result<Self> {
+    pub async fn start(mut source: End, mut target: End, options: Options, on_wait: impl Fn(Duration)) -> Result<Self> {
         [source.interval, target.interval] = [options.interval; 2];
         let situation = look_at(&source, &target).await?;
         situation.plan(options.discard)?;
-        let lock = Lock::take(&target, LOCK_NAME).await;
+        let lock = Lock::take(&target, LOCK_NAME, on_wait).await;
         // A full target of release 0.5 makes no snapshot. A shorter time for its states has to free space all the same.
         if lock.as_ref().is_err_and(MirrorError::lacks_space) {
             remove_expired(&target, &situation.target, situation.id, None, options.keep).await?;

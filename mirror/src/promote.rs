@@ -69,11 +69,11 @@ fn choose(wanted: Wanted<'_>, status: &MirrorStatus, all: &Snapshots) -> Result<
     }
 }
 
-/// Ends the mirror of a target.
+/// Ends the mirror of a target. If it has to wait for the lock, it calls `on_wait` with the time limit.
 ///
 /// # Errors
 /// The directory has no such state, or its mirror does not end. A second call goes on.
-pub async fn promote(target: &End, wanted: Wanted<'_>) -> Result<Promotion> {
+pub async fn promote(target: &End, wanted: Wanted<'_>, on_wait: impl Fn(Duration)) -> Result<Promotion> {
     let repeated =
         |it: MirrorStatus| Promotion { state: it.complete, age: None, later: None, kept: None, is_repeated: true };
 
@@ -86,7 +86,7 @@ pub async fn promote(target: &End, wanted: Wanted<'_>) -> Result<Promotion> {
         _ if all.has(status.newest, MarkKind::Promoting) => {}
         _ => _ = target.keep(status.newest.with_kind(MarkKind::Promoting)).await?,
     }
-    let lock = Lock::take(target, LOCK_OF_PROMOTION).await?;
+    let lock = Lock::take(target, LOCK_OF_PROMOTION, on_wait).await?;
 
     // 2. The mirror may have completed a further round meanwhile, or another promotion may have run.
     let (status, all) = last_mirror(target).await?;

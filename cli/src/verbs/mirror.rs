@@ -138,7 +138,7 @@ async fn promote(
     let target = End::open(client, "", &dir).await?;
     let mut interrupts = Interrupts::watch()?;
     let Promotion { state, age, later, kept, is_repeated } = tokio::select! {
-        promotion = Box::pin(pando_mirror::promote(&target, wanted)) => {
+        promotion = Box::pin(pando_mirror::promote(&target, wanted, report::print_lock_wait)) => {
             promotion.map_err(|error| explain_promotion(error.into()))?
         }
         failure = interrupts.next() => return Err(failure),

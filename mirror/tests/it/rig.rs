@@ -173,7 +173,7 @@ impl Site {
     ) -> Result<T, MirrorError> {
         let (session, to) = target.end().await;
         let from = End::open(self, "", "/d".as_ref()).await.unwrap();
-        let outcome = async { run(&mut Mirror::start(from, to, options).await?).await }.await;
+        let outcome = async { run(&mut Mirror::start(from, to, options, drop).await?).await }.await;
         session.close().await.unwrap();
         outcome
     }
@@ -242,7 +242,7 @@ impl Site {
 
     pub async fn promote_to(&self, wanted: Wanted<'_>) -> Result<Promotion, MirrorError> {
         let (session, end) = self.end().await;
-        let outcome = pando_mirror::promote(&end, wanted).await;
+        let outcome = pando_mirror::promote(&end, wanted, drop).await;
         session.close().await.unwrap();
         outcome
     }

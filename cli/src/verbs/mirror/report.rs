@@ -23,6 +23,11 @@ use crate::session::Session;
 const BAR_INTERVAL: Duration = Duration::from_millis(250);
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Prints that the command waits for the lock of the target.
+pub fn print_lock_wait(limit: Duration) {
+    print_note(&format!("a mirror is using the target: waiting up to {} s for it to stop", limit.as_secs()), 0, 0);
+}
+
 /// See the [module](self).
 #[derive(Default)]
 pub struct Report {

@@ -9,7 +9,7 @@ use pando_mirror::{Discard, End, Mirror, MirrorError, Options, Round};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::ends;
-use super::report::Report;
+use super::report::{Report, print_lock_wait};
 use crate::args::MirrorArgs;
 use crate::failure::{Failure, UNREACHABLE};
 use crate::interrupts::Interrupts;
@@ -142,7 +142,7 @@ impl Rounds<'_> {
 
     /// Runs rounds. Returns the failure of a single round that has skipped files.
     async fn run_rounds(&mut self, source: End, target: End) -> Result<Option<Failure>, MirrorError> {
-        let mut mirror = Mirror::start(source, target, self.options.clone()).await?;
+        let mut mirror = Mirror::start(source, target, self.options.clone(), print_lock_wait).await?;
         loop {
             let began = Instant::now();
             self.report.map.send_replace(self.clients[0].map());
