@@ -186,7 +186,7 @@ impl Mirror {
                 Some(name) => self.target.keep(format!("{name}-2")).await?,
                 None => self.target.hold(START_NAME).await?,
             };
-            (skipped, comparison) = passes.update(passes.survey(start, own_changes).await?, true).await?;
+            (skipped, comparison) = passes.update(passes.survey(start, own_changes, true).await?, true).await?;
             if !discards {
                 self.target.remove(start).await?;
             }
@@ -219,7 +219,7 @@ impl Mirror {
             None if kept.is_some() => Expected::Anything,
             None => Expected::Nothing,
         };
-        match passes.survey(start, expected).await {
+        match passes.survey(start, expected, false).await {
             // The survey changes nothing. So after its failure, the next round may take a newer state.
             Err(error) if !is_repeated || self.is_untouched(passes.situation, unfinished).await.unwrap_or(false) => {
                 // If this fails too, the next round repeats this one.

@@ -42,7 +42,16 @@ impl<'a> Passes<'a> {
     fn settings<'s>(&'s self, own_names: &'s OwnNames, expected: Expected) -> Survey<'s> {
         let transfer = &self.mirror.transfer;
         let origins = Some(&self.origins);
-        Survey { transfer, own_names, expected, copying: Copying::Send, explanation: None, origins, verifies: false }
+        Survey {
+            transfer,
+            own_names,
+            expected,
+            copying: Copying::Send,
+            explanation: None,
+            origins,
+            verifies: false,
+            counts_files: false,
+        }
     }
 
     /// Compares the changes of both ends since the base.
@@ -68,15 +77,20 @@ impl<'a> Passes<'a> {
         Survey { copying: Copying::Share, explanation: Some(&self.origins.wanted), ..survey }.check(&comparison).await
     }
 
-    /// Finds the work. Fails if the target has unexpected changes.
-    pub async fn survey(&self, start: u32, mut expected: Expected) -> Result<Surveyed> {
+    /// Finds the work. Fails if the target has unexpected changes. A second pass finds the files that the first one has
+    /// skipped, and does not count them again.
+    pub async fn survey(&self, start: u32, mut expected: Expected, is_second: bool) -> Result<Surveyed> {
         if self.plan.partial.is_some() {
             Box::pin(self.check_changes(start, expected)).await?;
             expected = Expected::Checked;
         }
         let own_names = OwnNames::new(self.plan.state, start);
         let mut comparison = self.compare(start).await?;
-        let survey = Survey { verifies: self.mirror.options.verifies, ..self.settings(&own_names, expected) };
+        let survey = Survey {
+            verifies: self.mirror.options.verifies,
+            counts_files: !is_second,
+            ..self.settings(&own_names, expected)
+        };
         let findings = survey.run(&mut comparison).await?;
         Ok(Surveyed { own_names, comparison, findings })
     }

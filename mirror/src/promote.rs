@@ -137,6 +137,7 @@ async fn restore(target: &End, state: Mark, wanted: Rc<Entry>, kept: u32) -> Res
         explanation: None,
         origins: None,
         verifies: false,
+        counts_files: false,
     };
     let findings = survey.run(&mut comparison).await?;
     let top = target.dir.with_flags(|caller| (caller.uses_reserve, caller.replaces_files) = (true, true));

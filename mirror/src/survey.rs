@@ -71,6 +71,8 @@ pub(crate) struct Survey<'a> {
     pub origins: Option<&'a Origins>,
     /// The survey compares the bytes of all files.
     pub verifies: bool,
+    /// The survey adds the files that differ to the counters. Only the first one of a round does.
+    pub counts_files: bool,
 }
 
 /// One walk of a survey.
@@ -86,7 +88,7 @@ struct Pass<'a> {
 impl Survey<'_> {
     /// Compares the ends. Fails if the target has unexpected changes.
     pub async fn run(&self, comparison: &mut Comparison) -> Result<Findings> {
-        let mut findings = self.pass(comparison, self.expected != Expected::Finished).await?;
+        let mut findings = self.pass(comparison, self.counts_files).await?;
         // A directory may have brought a name of an unchanged file. The rank has not named its other names then.
         let incomplete = std::mem::take(&mut findings.links.incomplete);
         if incomplete.is_empty() || !comparison.source.changes.are_known() || !comparison.target.changes.are_known() {
