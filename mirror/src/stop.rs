@@ -69,19 +69,19 @@ pub async fn mark_failure(
     }
     let is_known = at_source.marks().any(|mark| mark.id == id);
     let marks_source = if is_known { has_stopped } else { interval.is_some() };
-    if marks_source {
+    // If this listing fails, the source still gets its mark before the error is returned.
+    let at_target = if marks_target(error, interval) { target.snapshots().await.map(Some) } else { Ok(None) };
+    let is_last_writer = match &at_target {
+        Ok(Some(all)) => all.last_received(id.target).is_some_and(|last| last.newest.id == id),
+        Ok(None) | Err(_) => false,
+    };
+    if marks_source || is_last_writer {
         leave_mark(&source, at_source, id).await?;
     }
-    if !marks_target(error, interval) {
-        return Ok(());
-    }
+    let Some(at_target) = at_target? else { return Ok(()) };
     // The mark of any other mirror would make that one look like the last writer of the target.
-    let at_target = &target.snapshots().await?;
-    if at_target.last_received(id.target).is_some_and(|last| last.newest.id == id) {
-        if !marks_source {
-            leave_mark(&source, at_source, id).await?;
-        }
-        leave_mark(&target, at_target, id).await?;
+    if is_last_writer {
+        leave_mark(&target, &at_target, id).await?;
     }
     // The source must not show a state as complete that the target has lost.
     let is_lost = |it: &Mark| it.id == id && it.kind == MarkKind::State && at_target.find(*it).is_none();
