@@ -121,6 +121,7 @@ pub struct Client {
 pub(crate) type MemoryPermit = Arc<OwnedSemaphorePermit>;
 
 /// A request whose form is valid.
+#[derive(Clone)]
 pub(crate) enum Call {
     /// A write, which the core puts into its order.
     Write(Request),

@@ -24,6 +24,7 @@ const MAX_LIST: usize = 4096;
 pub(super) const MAX_OBJECT_BYTES: u64 = 8 << 20;
 
 /// A valid request, and its placement group.
+#[derive(Clone)]
 pub(crate) struct Checked {
     pub pg: PgId,
     pub map_epoch: Epoch,

@@ -5,7 +5,6 @@ mod stream;
 
 use std::sync::Arc;
 
-use pando_cluster_map::ClusterMap;
 use pando_osd_core::{Position, Stored, keys};
 use pando_proto::access::{Principal, Role};
 use pando_proto::mon::Work;
@@ -15,7 +14,7 @@ use pando_proto::osd::{
     ObjectReplyFrame, ObjectToken, ReadRequest, ReadResponse, StatRequest, StatResponse, ThinRequest, ThinResponse,
     TrimKind, TrimRequest, TrimResponse, WriteRequest, WriteResponse,
 };
-use pando_proto::{ClientId, Epoch, Error, Ino, OsdId, PgId, PoolId, Reason};
+use pando_proto::{ClientId, Epoch, Error, OsdId, PgId, PoolId, Reason};
 use pando_rpc::bulk::BulkMessage;
 use pando_rpc::{AnswerMemory, StreamMemory};
 use tokio::time::Instant;
@@ -93,14 +92,6 @@ impl Objects {
         }
     }
 
-    /// Returns the other OSDs that store an object on their disks.
-    fn other_copies(&self, map: &ClusterMap, object: ObjectId) -> Vec<OsdId> {
-        let pool = PoolId(object.pool);
-        let id = map.pools.contains_key(&pool).then(|| map.pg_of_object(pool, Ino(object.ino), object.index));
-        let pg = id.and_then(|id| map.pgs.get(&id)).filter(|pg| !pg.is_shared);
-        pg.into_iter().flat_map(|pg| &pg.members).copied().filter(|osd| *osd != self.0.me).collect()
-    }
-
     async fn write_object(&self, client: Option<&Principal>, request: WriteRequest) -> Result<WriteResponse, Error> {
         let end = request.offset.saturating_add(request.data.len() as u64);
         let claim = write_claim(request.object, request.mutation, end);
@@ -108,11 +99,19 @@ impl Objects {
         let bytes = Work { written_bytes: request.data.len() as u64, ..Work::default() };
         let began = Instant::now();
         self.check_no_gap(client, claim, &request).await?;
-        let writing = std::pin::pin!(self.mutate(client, claim, || check::write(&self.0.view().map, request.clone())));
         let view = self.0.view();
+        // An object never changes its placement group, so one check serves all attempts.
+        let call = check::write(&view.map, request);
+        let writing = std::pin::pin!(self.mutate(client, claim, || call.clone()));
         let copies = view.map.pools.get(&PoolId(claim.object.pool)).map_or(1, |pool| pool.size);
-        let others = self.other_copies(&view.map, claim.object);
-        let _admitted = self.0.space.peers.admit(&others, bytes.written_bytes, view.map.osds.len() as u64).await?;
+        let pg = call.as_ref().ok().and_then(|call| view.map.pgs.get(&call.pg));
+        let members: &[OsdId] = match pg {
+            Some(pg) if !pg.is_shared => &pg.members,
+            // The write reaches no other disk.
+            _ => &[],
+        };
+        let primaries = view.map.osds.len() as u64;
+        let _admitted = self.0.space.peers.admit(members, self.0.me, bytes.written_bytes, primaries).await?;
         let answer = self.0.space.pace(bytes.written_bytes, copies, &self.0.disk.commits, writing).await;
         let answer = answer.inspect_err(|error| self.0.space.refusals.note(error))?;
         self.0.activity.count_transfer("write", session, bytes, began.elapsed());

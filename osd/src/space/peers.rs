@@ -40,8 +40,14 @@ pub struct Peers {
 /// A write that is under way.
 pub struct Admitted<'p> {
     peers: &'p Peers,
-    copies: &'p [OsdId],
+    members: &'p [OsdId],
+    me: OsdId,
     bytes: u64,
+}
+
+/// Returns the members of a placement group without this OSD.
+fn other_copies(members: &[OsdId], me: OsdId) -> impl Iterator<Item = &OsdId> {
+    members.iter().filter(move |osd| **osd != me)
 }
 
 impl Peer {
@@ -62,16 +68,22 @@ impl Peers {
         self.changed.notify_waiters();
     }
 
-    /// Waits until a write is the only one to each of the `copies`, or fits into its share of their room. Each of so many
-    /// `primaries` has one share.
+    /// Waits until a write is the only one to each of the `members` except `me`, or fits into its share of their room.
+    /// Each of so many `primaries` has one share.
     ///
     /// # Errors
     /// The other writes take too long. The caller may try again.
-    pub async fn admit<'p>(&'p self, copies: &'p [OsdId], bytes: u64, primaries: u64) -> Result<Admitted<'p>, Error> {
+    pub async fn admit<'p>(
+        &'p self,
+        members: &'p [OsdId],
+        me: OsdId,
+        bytes: u64,
+        primaries: u64,
+    ) -> Result<Admitted<'p>, Error> {
         let waiting = async {
             loop {
                 let changed = self.changed.notified();
-                match self.try_admit(copies, bytes, primaries) {
+                match self.try_admit(members, me, bytes, primaries) {
                     Some(admitted) => break admitted,
                     None => _ = timeout(TICK_INTERVAL, changed).await,
                 }
@@ -81,16 +93,16 @@ impl Peers {
         timeout(MAX_WAIT, waiting).await.map_err(refusal)
     }
 
-    fn try_admit<'p>(&'p self, copies: &'p [OsdId], bytes: u64, primaries: u64) -> Option<Admitted<'p>> {
+    fn try_admit<'p>(&'p self, members: &'p [OsdId], me: OsdId, bytes: u64, primaries: u64) -> Option<Admitted<'p>> {
         let mut all = self.all.lock();
         let is_busy = |peer: &Peer| {
             peer.coming > 0 && peer.coming + bytes > peer.room / primaries.max(1)
                 || peer.full_since.is_some_and(|since| since.elapsed() < SPREADING_TIME)
         };
-        if copies.iter().filter_map(|osd| all.get(osd)).any(is_busy) {
+        if other_copies(members, me).filter_map(|osd| all.get(osd)).any(is_busy) {
             return None;
         }
-        for osd in copies {
+        for osd in other_copies(members, me) {
             let peer = all.entry(*osd).or_insert_with(Peer::unlimited);
             if peer.coming == 0 {
                 let idle_millis = std::mem::replace(&mut peer.known_at, Instant::now()).elapsed().as_millis() as u64;
@@ -98,14 +110,14 @@ impl Peers {
             }
             peer.coming += bytes;
         }
-        Some(Admitted { peers: self, copies, bytes })
+        Some(Admitted { peers: self, members, me, bytes })
     }
 }
 
 impl Drop for Admitted<'_> {
     fn drop(&mut self) {
         let mut all = self.peers.all.lock();
-        for osd in self.copies {
+        for osd in other_copies(self.members, self.me) {
             all.entry(*osd).and_modify(|peer| peer.coming -= self.bytes);
         }
         drop(all);

@@ -147,16 +147,17 @@ async fn i9_a_burst_that_fits_waits_for_the_next_measurement() {
 #[tokio::test(start_paused = true)]
 async fn i9_a_primary_keeps_its_writes_within_its_share_of_each_copy() {
     let peers = &Peers::default();
-    let [small, roomy, old] = [1, 2, 3].map(OsdId);
+    let [small, roomy, old, me] = [1, 2, 3, 4].map(OsdId);
     for (osd, room) in [(small, Some(30 << 20)), (roomy, Some(100 * GIB)), (old, None)] {
         peers.note(osd, room);
     }
-    let admitted = |copies| Vec::from_iter((0..100).map_while(|_| peers.admit(copies, 1 << 20, 3).now_or_never()));
-    let with_small = [small, roomy];
-    let without = [roomy, old];
+    let admitted =
+        |members| Vec::from_iter((0..100).map_while(|_| peers.admit(members, me, 1 << 20, 3).now_or_never()));
+    let with_small = [me, small, roomy];
+    let without = [me, roomy, old];
     let under_way = admitted(&with_small);
     assert_eq!([under_way.len(), admitted(&without).len()], [10, 100]);
-    assert!(peers.admit(&with_small, 1 << 20, 3).await.is_err_and(|error| error.is_retryable()));
+    assert!(peers.admit(&with_small, me, 1 << 20, 3).await.is_err_and(|error| error.is_retryable()));
 
     // Others may have filled the disk since its report.
     drop(under_way);
@@ -168,5 +169,5 @@ async fn i9_a_primary_keeps_its_writes_within_its_share_of_each_copy() {
     // The placement groups learn of a full disk later.
     drop(first);
     peers.note(small, Some(0));
-    assert!(admitted(&with_small).is_empty() && peers.admit(&with_small, 1 << 20, 3).await.is_ok());
+    assert!(admitted(&with_small).is_empty() && peers.admit(&with_small, me, 1 << 20, 3).await.is_ok());
 }
