@@ -30,6 +30,16 @@ const UNPACED_ROOM_BYTES: u64 = 4 << 30;
 /// After this time, each disk that works has counted a write.
 const MAX_TURN: Duration = Duration::from_secs(2);
 
+/// The last measurement of the data directory.
+#[derive(Clone, Copy, Default)]
+struct Held {
+    /// Bytes that the data directory takes on the disk, and their details.
+    bytes: u64,
+    breakdown: Breakdown,
+    /// The used and the committed bytes at that time.
+    used_and_committed: [u64; 2],
+}
+
 /// The space of the disk at the last measurement.
 #[derive(Default)]
 pub struct Space {
@@ -40,10 +50,7 @@ pub struct Space {
     committed_bytes: AtomicU64,
     /// Bytes of accepted writes that wait for a place in the queue of commits.
     unqueued_bytes: AtomicU64,
-    /// Bytes that the data directory takes on the disk, and their details.
-    held: Mutex<(u64, Breakdown)>,
-    /// The used and the committed bytes at that time.
-    when_held: Mutex<[u64; 2]>,
+    held: Mutex<Held>,
     /// Measurements with enough space that are missing until the disk is no longer full; 0 if it is not full.
     missing_measurements: AtomicU32,
     /// The percentage of the disk in use from which on the disk is full.
@@ -80,8 +87,7 @@ impl Space {
 
     /// Stores the bytes that the data directory takes.
     pub(crate) fn set_held(&self, held_bytes: u64, breakdown: Breakdown) {
-        *self.held.lock() = (held_bytes, breakdown);
-        *self.when_held.lock() = self.used_and_committed();
+        *self.held.lock() = Held { bytes: held_bytes, breakdown, used_and_committed: self.used_and_committed() };
     }
 
     fn used_and_committed(&self) -> [u64; 2] {
@@ -89,8 +95,8 @@ impl Space {
     }
 
     /// Returns the growth of the data directory since its measurement. Otherwise, it would count for other programs.
-    fn held_growth(&self) -> u64 {
-        let [used_then, committed_then] = *self.when_held.lock();
+    fn held_growth(&self, held: &Held) -> u64 {
+        let [used_then, committed_then] = held.used_and_committed;
         let [used, committed] = self.used_and_committed();
         used.saturating_sub(used_then).min(committed.saturating_sub(committed_then))
     }
@@ -100,12 +106,13 @@ impl Space {
         let (total_bytes, used_bytes) = self.totals();
         let by_ratio = (total_bytes / 100).saturating_mul(self.full_ratio_percent).saturating_sub(used_bytes);
         let by_reserve = total_bytes.saturating_sub(used_bytes).saturating_sub(self.reserved_bytes());
-        let (held_bytes, Breakdown { object_bytes, saved_bytes }) = *self.held.lock();
+        let held = *self.held.lock();
+        let Breakdown { object_bytes, saved_bytes } = held.breakdown;
         let writable_bytes = if self.is_recovering() { 0 } else { by_ratio.min(by_reserve) };
         DiskUsage {
             total_bytes,
             used_bytes,
-            held_bytes: held_bytes + self.held_growth(),
+            held_bytes: held.bytes + self.held_growth(&held),
             writable_bytes,
             disk_id: self.disk_id,
             object_bytes,
