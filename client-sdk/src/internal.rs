@@ -3,13 +3,17 @@
 
 mod node;
 
+use std::sync::Arc;
+
+use tokio::sync::Semaphore;
+
 pub use self::node::Node;
 pub use crate::builder::parse_posix_user;
 pub use crate::cache::{Inheritance, InheritedFile};
 pub use crate::file::compare::{data_ranges, have_same_bytes};
 pub use crate::replace::abandoned_temporaries;
 pub use crate::trash::{RemovalPurpose, UPLOADS_PREFIX};
-use crate::{Client, File, Metadata, Result};
+use crate::{Client, File, Metadata, Result, SnapshotCache, SnapshotPath};
 
 /// The one way to copy a file (R155).
 pub mod copy {
@@ -25,6 +29,17 @@ pub fn uid_of(client: &Client) -> u32 {
 pub fn removing_for(mut client: Client, purpose: RemovalPurpose) -> Client {
     client.removal_purpose = purpose;
     client
+}
+
+/// Returns the place of a relative path below a directory in a snapshot, without a request.
+pub fn place_below(dir: &SnapshotPath, path: &[u8]) -> SnapshotPath {
+    path.split(|byte| *byte == b'/').fold(dir.clone(), |dir, name| dir.entry(name))
+}
+
+/// Returns disabled caches of snapshots, whose files read ahead within so many bytes together.
+pub fn snapshot_caches<const N: usize>(read_ahead_bytes: u64) -> [Arc<SnapshotCache>; N] {
+    let memory = Arc::new(Semaphore::new((read_ahead_bytes as usize).min(Semaphore::MAX_PERMITS)));
+    [(); N].map(|()| SnapshotCache::with_memory(Arc::clone(&memory)))
 }
 
 /// Returns the attributes in the newest answer about a file, without a request.

@@ -9,6 +9,7 @@ use pando_cluster_map::ClusterMap;
 use pando_mds_core::api::{Crossing, Done, Limits, Outcome};
 use pando_mds_core::cross_subtree::InsertMode;
 use pando_mds_core::leases::LeasedCopy;
+use pando_proto::mds::change_snapshot_request::Change as SnapshotChange;
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::{Caller, InodeRecord, LockKind, LogEntry, OpenFlag, Operation};
@@ -221,6 +222,8 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
         _ if has_writes => Right::Write,
         Op::Open(open) if open.flags & OpenFlag::Write as u32 != 0 => Right::Write,
         Op::Access(access) if access.mask & W_OK != 0 => Right::Write,
+        // R159: the hold of a reader yields to the snapshots of others.
+        Op::ChangeSnapshot(request) if matches!(request.change, Some(SnapshotChange::Hold(_))) => Right::Read,
         Op::ChangeSnapshot(_) | Op::CloneTree(_) | Op::ChangeClone(_) => Right::Write,
         Op::Lend(_) | Op::Borrow(_) | Op::Unshare(_) | Op::PutFile(_) => Right::Write,
         Op::Close(_) | Op::Write(_) | Op::WriteFile(_) | Op::GrantSize(_) | Op::ReportSize(_) => Right::Write,
@@ -240,6 +243,7 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
         | Op::ListClones(_)
         | Op::ListChanges(_)
         | Op::SummarizeTree(_)
+        | Op::ListTree(_)
         | Op::Lock(_) => Right::Read,
         // These changes have found nothing to do.
         Op::SetAttr(_)

@@ -17,7 +17,7 @@ mod indexes;
 mod reader;
 mod unshare;
 
-pub(crate) use self::changer::{BeforeReplacement, Changer, add_states, check_change, info_of};
+pub(crate) use self::changer::{BeforeReplacement, Changer, add_states, check_change, check_hold, info_of};
 pub(crate) use self::clearing::clear;
 pub(crate) use self::cutter::{Cutter, DOWNGRADE_TIME, HOLD_TIME};
 pub(crate) use self::indexes::{Indexes, check_progress};

@@ -178,6 +178,7 @@ const RULES: &[Rule] = &[
             "ListSnapshots",
             "ListChanges",
             "SummarizeTree",
+            "ListTree",
             "ReadTrash",
             "ChangeClone",
         ],

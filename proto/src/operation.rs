@@ -133,6 +133,7 @@ operations! { |r|
     ListClones: "list_clones", Read, Inode, [target] by caller;
     ListChanges: "list_changes", Read, Inode, [target] by caller;
     SummarizeTree: "summarize_tree", Read, Inode, [target] by caller;
+    ListTree: "list_tree", Read, Inode, [target] by caller;
     ChangeSnapshot: "change_snapshot", Change, Inode, [target] by caller;
     ListSnapshots: "list_snapshots", Read, Inode, [target] by caller;
     Statfs: "statfs", Read, Inode, [];

@@ -96,7 +96,10 @@ impl Squash {
                 }
                 Caller { is_privileged: false, ..caller }
             }
-            Self::All(user) => Caller { follows_no_symlink: caller.follows_no_symlink, ..Caller::clone(user) },
+            Self::All(user) => {
+                let Caller { follows_no_symlink, overrides_own_modes, .. } = caller;
+                Caller { follows_no_symlink, overrides_own_modes, ..Caller::clone(user) }
+            }
         }
     }
 

@@ -88,11 +88,15 @@ async fn load_bodies(disk: &SessionDisk, entries: &mut [mds::DirEntry]) -> bool 
 impl SnapshotCache {
     /// Creates a disabled cache. Its files read ahead within the memory that `cache` has for this.
     pub fn new(cache: &Cache) -> Arc<Self> {
+        Self::with_memory(Arc::clone(cache.read_ahead_memory()))
+    }
+
+    pub(crate) fn with_memory(read_ahead_memory: Arc<Semaphore>) -> Arc<Self> {
         Arc::new(Self {
             pages: Mutex::default(),
             fetches: Mutex::default(),
             disk_history: Mutex::default(),
-            read_ahead_memory: Arc::clone(cache.read_ahead_memory()),
+            read_ahead_memory,
         })
     }
 

@@ -27,13 +27,19 @@ pub enum CloneLifetime {
     For(Duration),
     /// So long after the end of this session. A session also ends if its program is killed.
     AfterSession(Duration),
+    /// So long after the last job that has used the clone as its base. Ranks of release 0.5 count from now on.
+    Unused(Duration),
 }
 
 impl CloneLifetime {
     pub(super) fn to_proto(self) -> mds::CloneLifetime {
-        let (Self::For(time) | Self::AfterSession(time)) = self;
+        let (Self::For(time) | Self::AfterSession(time) | Self::Unused(time)) = self;
         let seconds = time.as_secs().saturating_add((time.subsec_nanos() > 0).into());
-        mds::CloneLifetime { seconds, follows_session: matches!(self, Self::AfterSession(_)) }
+        mds::CloneLifetime {
+            seconds,
+            follows_session: matches!(self, Self::AfterSession(_)),
+            is_renewable: matches!(self, Self::Unused(_)),
+        }
     }
 }
 

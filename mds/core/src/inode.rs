@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use pando_proto::generation::latest;
 use pando_proto::mds::{
-    Attr, BodyRecord, ContentId, DataHome, DentryRecord, Digest, FileKind, InodeRecord, Origin, Placement,
+    Attr, BodyRecord, ContentId, DataHome, DentryRecord, Digest, FileKind, InodeRecord, JobCtime, Origin, Placement,
     SharedObjects,
 };
 use pando_proto::{Error, Ino, MAX_NAME_BYTES, MAX_PATH_BYTES, Reason};
@@ -116,6 +116,19 @@ pub(crate) fn touch(inode: &mut Inode, now: i64) {
     inode.version += 1;
 }
 
+/// Returns the ctime that jobs show. Any change ends the one that a promotion has stored (R158).
+pub(crate) fn job_ctime(inode: &Inode) -> i64 {
+    match inode.job_ctime.as_deref() {
+        Some(stored) if stored.real == inode.ctime => stored.shown,
+        _ => inode.ctime,
+    }
+}
+
+/// Lets jobs show this ctime until the next change.
+pub(crate) fn set_job_ctime(inode: &mut Inode, shown: i64) {
+    inode.job_ctime = Some(Box::new(JobCtime { shown, real: inode.ctime }));
+}
+
 /// Marks a change of its permissions or extended attributes. A gateway must not remove a directory that has such settings
 /// of its own, because the next put would make one without them (R149).
 pub(crate) fn touch_settings(inode: &mut Inode, now: i64) {
@@ -158,7 +171,7 @@ pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
         lasting_ino: 0,
         origin_id: 0,
         digest: inode.digest.as_deref().copied(),
-        inherited_ino: inode.inherited_ino,
+        inherited_ino: if is_dir(inode) { 0 } else { inode.inherited_ino },
         origin_snapshot: inode.origin.as_ref().map_or(0, |origin| origin.snapshot),
     }
 }
@@ -300,6 +313,7 @@ pub(crate) fn cost(inode: &Inode) -> usize {
         + inode.replaced.as_deref().map_or(0, |it| 2 * ALLOCATION + it.next.as_deref().map_or(0, cost))
         + heap(&inode.name)
         + inode.digest.as_deref().map_or(0, |digest| size_of_val(digest) + ALLOCATION)
+        + inode.job_ctime.as_deref().map_or(0, |ctime| size_of_val(ctime) + ALLOCATION)
         + inode.lost_parts.as_deref().map_or(0, |parts| size_of_val(parts) + ALLOCATION)
         + inode.object_history.as_deref().map_or(0, |it| size_of_val(it) + size_of_val(&it.holes[..]) + 2 * ALLOCATION)
         + heap(&inode.link_target)

@@ -19,20 +19,20 @@ pub(crate) struct Credentials<'a> {
     /// The kernel of the client has allowed the operation (R62).
     is_privileged: bool,
     pub follows_no_symlink: bool,
+    overrides_own_modes: bool,
 }
 
 impl<'a> Credentials<'a> {
     /// Absent means root.
     pub fn new(caller: Option<&'a Caller>) -> Self {
-        caller.map_or(Self { uid: 0, gid: 0, groups: &[], is_privileged: false, follows_no_symlink: false }, |caller| {
-            Self {
-                uid: caller.uid,
-                gid: caller.gid,
-                groups: &caller.groups,
-                is_privileged: caller.is_privileged,
-                follows_no_symlink: caller.follows_no_symlink,
-            }
-        })
+        Self {
+            uid: caller.map_or(0, |caller| caller.uid),
+            gid: caller.map_or(0, |caller| caller.gid),
+            groups: caller.map_or(&[], |caller| &caller.groups),
+            is_privileged: caller.is_some_and(|caller| caller.is_privileged),
+            follows_no_symlink: caller.is_some_and(|caller| caller.follows_no_symlink),
+            overrides_own_modes: caller.is_some_and(|caller| caller.overrides_own_modes),
+        }
     }
 
     /// True if the caller passes all checks.
@@ -55,7 +55,7 @@ impl<'a> Credentials<'a> {
 
     /// True if all bits of `mask` are granted. Root may do everything except execute a file that nobody may execute.
     pub fn may(&self, inode: &Inode, mask: u32) -> bool {
-        if self.is_root() {
+        if self.is_root() || self.overrides_own_modes && self.uid == inode.uid {
             return mask & EXECUTE == 0 || is_dir(inode) || inode.mode & 0o111 != 0;
         }
         let shift = if self.uid == inode.uid {

@@ -291,6 +291,7 @@ namespace_service! {
     clone_tree, CloneTree, CloneTreeRequest, CloneTreeResponse;
     change_clone, ChangeClone, ChangeCloneRequest, ChangeCloneResponse;
     list_changes, ListChanges, ListChangesRequest, ListChangesResponse;
+    list_tree, ListTree, ListTreeRequest, ListTreeResponse;
     summarize_tree, SummarizeTree, SummarizeTreeRequest, SummarizeTreeResponse;
     list_clones, ListClones, ListClonesRequest, ListClonesResponse;
     change_snapshot, ChangeSnapshot, ChangeSnapshotRequest, ChangeSnapshotResponse;

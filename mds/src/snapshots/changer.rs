@@ -5,7 +5,7 @@ use pando_cluster_map::{ClusterMap, Feature};
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::{CreateSnapshot, ListSnapshotsResponse, SnapshotInfo};
 use pando_proto::mon::change_snapshots_request::Change as MapChange;
-use pando_proto::mon::{RemoveSnapshots, SetSchedule, Snapshot};
+use pando_proto::mon::{HoldSnapshot, RemoveSnapshots, SetSchedule, Snapshot, SnapshotUser};
 use pando_proto::snapshots::{JOB_PREFIX, check_name};
 use pando_proto::{ClientId, Errno, Error, Ino, Reason, SubtreeId};
 
@@ -22,6 +22,7 @@ pub(crate) fn check_change(change: Option<Change>, has_session: bool) -> Result<
         Change::Create(create) if create.is_temporary && !has_session => {
             return Err(invalid("a temporary snapshot needs a session"));
         }
+        Change::Hold(_) if !has_session => return Err(invalid("only a session can hold a snapshot")),
         Change::Create(create) if create.is_watched && !create.is_temporary => {
             return Err(invalid("only a temporary snapshot can be watched"));
         }
@@ -30,6 +31,30 @@ pub(crate) fn check_change(change: Option<Change>, has_session: bool) -> Result<
         _ => {}
     }
     Ok(change)
+}
+
+fn never_promoted() -> Error {
+    let text = "no job has promoted this directory, and you may not take a snapshot of it: run a job with --promote \
+                first, or name a snapshot as the base";
+    Error::explained(Errno::ENODATA, text.to_owned())
+}
+
+/// Refuses a hold for which a directory must not become a subtree. Only a promoted one gets a snapshot for a reader (R159).
+pub(crate) fn check_hold(
+    change: Change,
+    map: &ClusterMap,
+    is_root: bool,
+    first_after_promotion: u32,
+) -> Result<Change, Error> {
+    match change {
+        Change::Hold(_) if !map.supports(Feature::LocalJobs) => {
+            let text = "this needs all daemons to be updated: `pando status` names the older ones";
+            Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned()))
+        }
+        Change::Hold(1..) if !is_root => Err(super::removed()),
+        Change::Hold(0) if !is_root && first_after_promotion == 0 => Err(never_promoted()),
+        change => Ok(change),
+    }
 }
 
 /// Returns a snapshot as clients see it.
@@ -81,6 +106,8 @@ pub(crate) struct Changer {
     pub request: u64,
     /// The user who asks; empty for an administrator, and in an open cluster.
     pub author: String,
+    /// The credential has no right to write in the subtree.
+    pub may_only_read: bool,
 }
 
 impl Changer {
@@ -101,6 +128,33 @@ impl Changer {
         cutter
             .take(Snapshot { subtree: self.subtree.0, root: self.root.0, name, watched_until, ..Snapshot::default() })
             .await
+    }
+
+    /// Lets the session use a watched snapshot (R159). The number 0 stands for the choice of a reader, who causes at most one
+    /// snapshot for each promotion.
+    pub async fn hold(
+        &self,
+        cutter: &Cutter,
+        number: u32,
+        first_after_promotion: u32,
+        is_full: bool,
+    ) -> Result<Snapshot, Error> {
+        let map = cutter.maps.current();
+        let mut shared = map.snapshots_for_jobs(self.subtree);
+        let snapshot = match number {
+            0 => match shared.next_back().filter(|newest| newest.number >= first_after_promotion) {
+                Some(newest) => newest.clone(),
+                None if first_after_promotion > 0 => self.present(cutter, is_full).await?,
+                None => return Err(never_promoted()),
+            },
+            _ => shared.find(|it| it.number == number).cloned().ok_or_else(super::removed)?,
+        };
+        let user = SnapshotUser { session: self.client.0, is_reader: number == 0 || self.may_only_read };
+        let hold = HoldSnapshot { number: snapshot.number, user: Some(user) };
+        match cutter.backends.mons.change_snapshots(MapChange::Hold(hold)).await {
+            Err(error) if !error.is_retryable() => Err(super::removed()),
+            outcome => outcome.map(|_| snapshot),
+        }
     }
 
     /// Does what has to come before the replacement of the tree. The subtree holds its changes meanwhile (R130).
@@ -167,7 +221,7 @@ impl Changer {
                 }));
             }
             // The actor asks for these in other ways.
-            Change::Index(_) | Change::Present(_) => {}
+            Change::Index(_) | Change::Present(_) | Change::Hold(_) => {}
             Change::Remove(_) if done.is_some() => {}
             Change::Remove(name) => {
                 let found = map.find_snapshot(subtree, name.as_bytes()).ok_or_else(|| unknown(name.as_bytes()))?;

@@ -9,12 +9,12 @@ use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::api::Fetched;
 use pando_mds_core::records::Key;
 use pando_mds_core::snapshots::{
-    Filling, IndexCache, IndexedDir, MAX_SLICE_INODES, NamesRead, SharedBody, SliceRead, derive_inodes, origin_of_top,
-    read_head,
+    Filling, IndexCache, IndexedDir, MAX_SLICE_INODES, NamesRead, SharedBody, SliceRead, TreeListing, derive_inodes,
+    origin_of_top, read_head,
 };
 use pando_mds_core::sweep::Batch;
 use pando_mon_client::MapWatch;
-use pando_proto::mds::{IndexHead, Origin};
+use pando_proto::mds::{IndexHead, ListTreeResponse, Origin};
 use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::mon::{Snapshot, WantedIndex};
 use pando_proto::{Errno, Error, Ino, Reason, ShardId};
@@ -70,6 +70,16 @@ impl Indexes {
     pub async fn read_slice(&self, map: &ClusterMap, dir: Ino, origin: Origin) -> Result<Filling, Error> {
         let mut slice = SliceRead::new(dir, origin, MAX_SLICE_INODES);
         read_pool(&*self.backends.records, |excerpt| slice.run(excerpt, map, &mut self.cache.borrow_mut())).await
+    }
+
+    /// Reads the answer to a `ListTree`. Other work gets a turn after each step (R27).
+    pub async fn read_listing(&self, maps: &MapWatch, mut listing: TreeListing) -> Result<ListTreeResponse, Error> {
+        while !listing.is_done() {
+            let step = |excerpt: &mut _| listing.step(excerpt, &maps.current(), &mut self.cache.borrow_mut());
+            read_pool(&*self.backends.records, step).await?;
+            tokio::task::yield_now().await;
+        }
+        Ok(listing.into_answer())
     }
 
     pub async fn read_names(&self, read: NamesRead) -> Result<Fetched, Error> {

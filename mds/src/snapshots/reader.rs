@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::excerpt::{Excerpt, Identity, ReadContext};
-use pando_mds_core::snapshots::{PathRead, ShownCache, SourceRead, read_lent};
+use pando_mds_core::snapshots::{PathRead, ShownCache, SourceRead, TreeListing, read_lent};
 use pando_mon_client::MapWatch;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{BorrowRequest, CloneTreeRequest, InodeRecord, ListSnapshotsResponse, SnapshotInfo};
@@ -57,6 +57,12 @@ impl Reader {
     /// Answers an operation below `.snapshots`.
     pub async fn answer(&self, mut read: PathRead) -> Result<Reply, Error> {
         self.run(|context| read.run(context)).await
+    }
+
+    /// Finds the directory of a `ListTree`.
+    pub async fn begin_listing(&self, mut read: PathRead) -> Result<TreeListing, Error> {
+        let limits = self.permit.as_ref().map(|permit| permit.limits(true));
+        self.run(|context| read.begin_listing(context, limits.as_ref())).await
     }
 
     /// Returns the source of a clone in the subtree `own`, and the number of its snapshot.

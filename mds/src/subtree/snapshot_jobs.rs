@@ -9,15 +9,18 @@ use std::time::Duration;
 use pando_cluster_map::{ClusterMap, Feature, mirrors};
 use pando_mds_core::api::{Done, Outcome};
 use pando_mds_core::clones::{check_replaceable, read_clones};
+use pando_mds_core::snapshots::PathRead;
 use pando_mds_core::usage::{check_promoted_size, limits_promotions};
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{
-    ChangeSnapshotResponse, CloneState, CloneTreeRequest, CreateSnapshot, FileKind, ListSnapshotsResponse, Operation,
+    ChangeSnapshotResponse, CloneState, CloneTreeRequest, CreateSnapshot, FileKind, ListSnapshotsResponse,
+    ListTreeResponse, Operation,
 };
 use pando_proto::mon::Snapshot;
 use pando_proto::mon::change_snapshots_request::Change as MapChange;
+use pando_proto::rights::Right;
 use pando_proto::{ClientId, Errno, Error, Ino, Reason, SubtreeId};
 
 use super::actor::Subtree;
@@ -110,9 +113,23 @@ async fn prepare_clone(
     Ok(Prepared::Source(source, number))
 }
 
+/// Answers a `ListTree` (R157).
+async fn list_tree(deps: Rc<ActorDeps>, reader: Reader, read: PathRead, awaits_index: bool) -> Result<Reply, Error> {
+    let listing = reader.begin_listing(read).await?;
+    if awaits_index && let Some(origin) = listing.origin() {
+        // The client repeats the request, so that a slow index keeps no other read waiting.
+        let waiting = deps.indexes.wait_for(&deps.maps, &deps.full_pgs, origin);
+        if tokio::time::timeout(INDEX_WAIT, waiting).await.is_err() {
+            return Ok(Reply::ListTree(ListTreeResponse { is_indexing: true, ..ListTreeResponse::default() }));
+        }
+    }
+    deps.indexes.read_listing(&deps.maps, listing).await.map(Reply::ListTree)
+}
+
 fn changer_for(job: &Job, view: &MapView) -> Changer {
     let Ownership { subtree, root, .. } = view.own;
-    Changer { subtree, root, client: job.client, request: job.request, author: view.user_of(job) }
+    let may_only_read = job.permit.as_ref().is_some_and(|permit| permit.right() < Right::Write);
+    Changer { subtree, root, client: job.client, request: job.request, author: view.user_of(job), may_only_read }
 }
 
 /// The next step of a request that changes the snapshots of a directory.
@@ -150,7 +167,7 @@ impl ChangeStep {
             _ if dir == own.root => Ok(Self::Make(change)),
             Change::Remove(name) => Err(snapshots::unknown(name.as_bytes())),
             Change::Schedule(schedule) if schedule.every_seconds == 0 => Ok(Self::Nothing),
-            Change::Create(_) | Change::Schedule(_) | Change::Present(_) => {
+            Change::Create(_) | Change::Schedule(_) | Change::Present(_) | Change::Hold(_) => {
                 map.check_snapshot_root(own.subtree, true).map(|()| Self::Split)
             }
         }
@@ -258,6 +275,11 @@ impl Subtree {
             (_, None) => {
                 let Some(read) = self.namespace.snapshot_read(op, &self.deps.maps.current()) else { return Some(job) };
                 let reader = self.reader_for(&job);
+                if let Op::ListTree(request) = op {
+                    let listing = list_tree(Rc::clone(&self.deps), reader, read, request.awaits_index);
+                    self.answer_later(job, reads, self.pool_reads.limited(listing));
+                    return None;
+                }
                 let reading = async move { reader.answer(read).await };
                 if matches!(op, Op::ListChanges(_)) {
                     self.answer_later(job, reads, self.pool_reads.list_changes(reading));
@@ -292,7 +314,7 @@ impl Subtree {
             }
             (Op::ChangeSnapshot(request), Some(Reply::ChangeSnapshot(found))) => {
                 let change = request.change.clone();
-                self.change_snapshots(job, change, Ino(found.ino), done);
+                self.change_snapshots(job, change, found, done);
             }
             (_, Some(Reply::Lend(_))) if job.prepared.is_none() => {
                 // A write whose call has failed may still arrive, and would change both files.
@@ -316,13 +338,16 @@ impl Subtree {
         None
     }
 
-    fn change_snapshots(&mut self, job: Job, change: Option<Change>, dir: Ino, done: &Done) {
+    fn change_snapshots(&mut self, job: Job, change: Option<Change>, found: &ChangeSnapshotResponse, done: &Done) {
+        let dir = Ino(found.ino);
+        let first_after_promotion = found.first_after_promotion;
         let map = self.deps.maps.current();
         // R146: the snapshot of a mirror replaces an earlier one, which may be all that keeps the cluster full.
         let is_full = self.deps.full_pgs.is_any_pool_full() && !job.work.asks_for_reserve();
         let is_forced = matches!(job.work.op(), Some(Op::ChangeSnapshot(request)) if request.is_forced);
         let step = check_supported(&map)
             .and_then(|()| snapshots::check_change(change, job.client != ClientId(0)))
+            .and_then(|change| snapshots::check_hold(change, &map, dir == self.own.root, first_after_promotion))
             .and_then(|change| ChangeStep::of(change, dir, self.own, &map, is_full))
             .and_then(|step| match &step {
                 ChangeStep::Make(Change::Remove(name)) if !is_forced => {
@@ -332,7 +357,7 @@ impl Subtree {
             });
         let reads = done.reads.clone();
         let answer =
-            move |created| Reply::ChangeSnapshot(ChangeSnapshotResponse { ino: dir.0, created, is_indexed: false });
+            move |created| Reply::ChangeSnapshot(ChangeSnapshotResponse { ino: dir.0, created, ..Default::default() });
         match step {
             Err(error) => self.fail_when_durable(job, error, reads),
             Ok(ChangeStep::Nothing) => self.answer_later(job, reads, async move { Ok(answer(None)) }),
@@ -346,6 +371,10 @@ impl Subtree {
                         Change::Present(_) => {
                             changer.present(&cutter, is_full).await.map(|it| Some(snapshots::info_of(&it)))
                         }
+                        Change::Hold(number) => {
+                            let holding = changer.hold(&cutter, number, first_after_promotion, is_full);
+                            holding.await.map(|it| Some(snapshots::info_of(&it)))
+                        }
                         change => changer.run(&cutter, change).await,
                     }
                     .map(answer)
@@ -358,7 +387,7 @@ impl Subtree {
                     if !is_indexed {
                         snapshots::check_progress(&map, &deps.full_pgs)?;
                     }
-                    Ok(Reply::ChangeSnapshot(ChangeSnapshotResponse { ino: dir.0, created: None, is_indexed }))
+                    Ok(Reply::ChangeSnapshot(ChangeSnapshotResponse { ino: dir.0, is_indexed, ..Default::default() }))
                 });
             }
             Ok(ChangeStep::Split) => {

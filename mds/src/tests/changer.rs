@@ -3,11 +3,12 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, Command};
 use pando_mds_core::records::Key;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::*;
-use pando_proto::mon::Snapshot;
+use pando_proto::mon::change_snapshots_request::Change as MapChange;
+use pando_proto::mon::{ChangeSnapshotsRequest, RemoveSnapshots, Snapshot};
 use pando_proto::{ClientId, Epoch, Errno, Ino, Reason};
 
 use super::recorder::*;
@@ -27,7 +28,14 @@ fn lock_schedule(map: &mut ClusterMap) {
 
 /// Runs a request of a session. Returns the number of the snapshot that it has made.
 async fn run(world: &Rc<Recorder>, (client, request): (u64, u64), change: Change) -> Result<Option<u32>, Errno> {
-    let changer = Changer { subtree: TEAM, root: Ino(20), client: ClientId(client), request, author: "ann".into() };
+    let changer = Changer {
+        subtree: TEAM,
+        root: Ino(20),
+        client: ClientId(client),
+        request,
+        author: "ann".into(),
+        may_only_read: false,
+    };
     changer.run(&world.cutter(), change).await.map(|made| made.map(|it| it.number)).map_err(|error| error.errno)
 }
 
@@ -150,4 +158,61 @@ async fn r14_a_clone_asks_for_the_newest_map_only_if_its_snapshot_is_newer_than_
         assert!(reader(&world).source_of(&request, TEAM).await.is_err(), "the pool has no directory");
         assert_eq!(world.calls_of(&["await mons"]).len(), expected);
     }
+}
+
+fn add_job_snapshot(world: &Recorder) {
+    world.add_snapshot(Snapshot { created: START, watched_until: i64::MAX, ..wanted("run") });
+}
+
+async fn hold(world: &Rc<Recorder>, number: u32, first_after_promotion: u32) -> Result<u32, Errno> {
+    let changer = Changer {
+        subtree: TEAM,
+        root: Ino(20),
+        client: ClientId(7),
+        request: 1,
+        author: "".into(),
+        may_only_read: false,
+    };
+    let held = changer.hold(&world.cutter(), number, first_after_promotion, false).await;
+    held.map(|snapshot| snapshot.number).map_err(|error| error.errno)
+}
+
+/// Lets the sweep remove the first snapshot, as if it had an older map. Returns true if that stays, and was not due.
+fn survives_expiry(world: &Recorder) -> bool {
+    let map = world.maps.current();
+    let is_due = map.has_expired(map.open_snapshot(1).unwrap(), START + 60 * SECOND);
+    let removal = RemoveSnapshots { numbers: vec![1], is_expiry: true, ..Default::default() };
+    let mut after = (*map).clone();
+    after
+        .apply(&Command::ChangeSnapshots(ChangeSnapshotsRequest { change: Some(MapChange::Remove(removal)) }))
+        .unwrap();
+    assert_eq!(is_due, after.open_snapshot(1).is_none());
+    !is_due
+}
+
+#[tokio::test(start_paused = true)]
+async fn r159_a_held_snapshot_outlasts_the_next_one_and_that_of_a_reader_yields_to_a_limit() {
+    for (number, stays_at_limit) in [(1, true), (0, false)] {
+        let world = Recorder::new();
+        add_job_snapshot(&world);
+        assert_eq!(hold(&world, number, 0).await, Ok(1));
+        add_job_snapshot(&world);
+        assert!(survives_expiry(&world));
+        world.edit(|map| subtree_in(map, TEAM.0).quota.snapshots = 3);
+        assert_eq!(survives_expiry(&world), stays_at_limit);
+        world.edit(|map| map.sessions.clear());
+        assert!(!survives_expiry(&world));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn r159_a_reader_causes_one_snapshot_for_each_promotion() {
+    let world = Recorder::new();
+    assert_eq!(hold(&world, 0, 0).await, Err(Errno::ENODATA));
+    for (first_after_promotion, expected) in [(1, 1), (1, 1), (2, 2), (2, 2)] {
+        // A promotion marks the snapshot before it as changed.
+        world.put(&Key::ChangeMark(pando_proto::ShardId(0), first_after_promotion - 1), &PinRecord {});
+        assert_eq!(hold(&world, 0, first_after_promotion).await, Ok(expected));
+    }
+    assert_eq!(hold(&world, 9, 2).await, Err(Errno::ESTALE));
 }

@@ -304,6 +304,7 @@ impl Mons for Recorder {
             Change::Indexed(wanted) => format!("indexed {}", wanted.snapshot),
             Change::AllowEndingClones(_) => "allow ending clones".to_owned(),
             Change::Schedule(_) | Change::Lock(_) => "schedule".to_owned(),
+            Change::Hold(hold) => format!("hold {}", hold.number),
         };
         let command = Command::ChangeSnapshots(ChangeSnapshotsRequest { change: Some(change) });
         self.call(line, || {

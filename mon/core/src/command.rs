@@ -299,6 +299,7 @@ impl Command {
             }
             Self::ChangeSnapshots(request) => Some(match &request.change {
                 Some(SnapshotChange::AllowEndingClones(_)) => Feature::Workspaces,
+                Some(SnapshotChange::Hold(_)) => Feature::LocalJobs,
                 Some(SnapshotChange::Take(take)) if take.snapshot.iter().any(|it| it.mirror_interval_seconds > 0) => {
                     Feature::MirrorIntervals
                 }

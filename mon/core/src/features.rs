@@ -100,6 +100,8 @@ pub enum Feature {
     MirrorIntervals,
     /// No quota refuses the snapshots of a mirror's promotion (R120).
     SparePromotions,
+    /// Ranks list whole trees, keep what jobs have shown, and let jobs hold snapshots (R157 to R159).
+    LocalJobs,
 }
 
 impl Feature {
@@ -151,7 +153,8 @@ impl Feature {
             | Self::TreeSummaries
             | Self::NotedTimes
             | Self::MirrorIntervals
-            | Self::SparePromotions => 4,
+            | Self::SparePromotions
+            | Self::LocalJobs => 4,
         }
     }
 }

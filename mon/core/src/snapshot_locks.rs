@@ -2,13 +2,29 @@
 
 use pando_proto::mds::SnapshotSchedule;
 use pando_proto::mon::Snapshot;
-use pando_proto::{Errno, Error, SubtreeId};
+use pando_proto::{ClientId, Errno, Error, SubtreeId};
 
 use crate::ClusterMap;
 use crate::snapshots::MAX_PER_DIRECTORY;
 
 /// The nanoseconds for which a watched snapshot outlives the next one. Its last users make their clones meanwhile (R129).
 const SUPERSEDED_NANOS: i64 = 10_000_000_000;
+
+/// Returns true if a job keeps a watched snapshot from expiring (R159). A reader does that for a superseded one only while
+/// half of each limit for snapshots is free, so that it cannot stop the jobs of others.
+pub(crate) fn is_used_by_jobs(map: &ClusterMap, snapshot: &Snapshot) -> bool {
+    let subtree = SubtreeId(snapshot.subtree);
+    let has_room = || {
+        let is_half_free =
+            |top: SubtreeId, limit: u64| limit == 0 || 2 * map.snapshots_below(top).count() as u64 <= limit;
+        is_half_free(subtree, MAX_PER_DIRECTORY as u64)
+            && map.quotas_over(subtree).all(|(top, above)| is_half_free(top, above.quota.snapshots))
+            && map.check_snapshot_share(&Snapshot { subtree: subtree.0, ..Snapshot::default() }).is_ok()
+    };
+    let is_newest = || map.snapshots_for_jobs(subtree).all(|it| it.number <= snapshot.number);
+    let mut live = snapshot.users.iter().filter(|user| map.session_is_live(ClientId(user.session))).peekable();
+    live.peek().is_some() && (live.any(|user| !user.is_reader) || is_newest() || has_room())
+}
 
 impl ClusterMap {
     /// Returns true if the schedule of a subtree is locked.
@@ -46,7 +62,7 @@ impl ClusterMap {
     /// the end is postponed (R156).
     pub fn has_expired(&self, snapshot: &Snapshot, now: i64) -> bool {
         if self.is_open(snapshot) && self.end_of_watched(snapshot).is_some_and(|time| time <= now) {
-            return true;
+            return !is_used_by_jobs(self, snapshot);
         }
         let Some(end) = self.expiry_of(snapshot).filter(|end| *end <= now && self.is_open(snapshot)) else {
             return false;

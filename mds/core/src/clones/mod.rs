@@ -29,6 +29,9 @@ use crate::inode::{Inode, encode};
 use crate::interrupt::{OpResult, invalid};
 use crate::records::Key;
 
+/// A renewed end is later than asked for by one part in so many.
+const RENEWAL_MARGIN_DIVISOR: u64 = 16;
+
 fn after_seconds(now: i64, seconds: u64) -> i64 {
     now.saturating_add(seconds.cast_signed().saturating_mul(1_000_000_000))
 }
@@ -40,7 +43,7 @@ pub(crate) fn new_end(
     caller: Option<&Caller>,
     top: &Inode,
 ) -> OpResult<CloneEnd> {
-    let CloneLifetime { seconds, follows_session } = lifetime;
+    let CloneLifetime { seconds, follows_session, is_renewable } = lifetime;
     if seconds > pando_cluster_map::MAX_TRASH_TIME.as_secs() {
         let text = "an expiry is at most 10 years away: choose an earlier one, or none";
         return Err(Error::explained(Errno::EINVAL, text.to_owned()).into());
@@ -51,8 +54,18 @@ pub(crate) fn new_end(
     let end = CloneEnd { remover: caller.cloned(), parent: top.parent, name: top.name.clone(), ..CloneEnd::default() };
     Ok(match follows_session {
         true => CloneEnd { holder: ctx.client.0, seconds, ..end },
+        false if is_renewable => renewed(CloneEnd { at: ctx.now, seconds, ..end }, ctx.now),
         false => CloneEnd { at: after_seconds(ctx.now, seconds), ..end },
     })
+}
+
+/// Lets a renewable lifetime begin again. That is a change of the tree for the next job (R129), so the end gets a margin,
+/// within which further uses change nothing.
+pub(crate) fn renewed(end: CloneEnd, now: i64) -> CloneEnd {
+    if end.holder != 0 || end.seconds == 0 || end.at >= after_seconds(now, end.seconds) {
+        return end;
+    }
+    CloneEnd { at: after_seconds(now, end.seconds + end.seconds / RENEWAL_MARGIN_DIVISOR), ..end }
 }
 
 /// Lets an end that follows the session of the caller come after some seconds instead.

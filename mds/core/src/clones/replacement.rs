@@ -19,7 +19,7 @@ use pando_proto::{Errno, Error, Ino, Reason, SubtreeId, is_file_name, shown};
 use crate::Namespace;
 use crate::api::Fetch;
 use crate::excerpt::{Excerpt, Scan, for_shell};
-use crate::inode::{Dentry, Inode, is_dir, touch_content, unfilled};
+use crate::inode::{Dentry, Inode, is_dir, job_ctime, set_job_ctime, touch_content, unfilled};
 use crate::interrupt::OpResult;
 use crate::ops::clone_tree::may_discard;
 use crate::ops::remove::drop_directory;
@@ -69,6 +69,7 @@ fn with_tree(dir: Inode, top: Inode) -> Inode {
         origin,
         unfilled_ino,
         digest: top.digest,
+        job_ctime: top.job_ctime,
         ..dir
     }
 }
@@ -114,7 +115,12 @@ pub(crate) fn replace(view: &mut View<'_>, caller: Option<&Caller>, root: &Inode
 
     // 2. The files may be older than before. Incremental backups notice that only by new inode numbers (R107).
     dir.version += 1;
+    let shown_ctime = job_ctime(&top);
     top.ctime = view.now();
+    if !view.ctx.has_old_ranks {
+        set_job_ctime(&mut top, shown_ctime);
+        dir.first_after_promotion = view.ns.coverage.stamp + 1;
+    }
     top.unfilled_ino = number_below(ino, &dir.version.to_be_bytes()).0;
     if let Some(origin) = &mut top.origin {
         origin.clone = ino.0;

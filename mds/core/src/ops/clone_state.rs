@@ -9,7 +9,7 @@ use pando_proto::mds::{
 use pando_proto::{Errno, Error};
 
 use crate::clones::replacement::{is_remains, reveal_remains};
-use crate::clones::{advanced, new_end, released};
+use crate::clones::{advanced, new_end, released, renewed};
 use crate::inode::Inode;
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::{Credentials, READ};
@@ -46,6 +46,7 @@ pub(crate) fn change(view: &mut View<'_>, request: &ChangeCloneRequest) -> OpRes
             Some(CloneEnd { is_temporary, ..new_end(view.ctx, lifetime, request.caller.as_ref(), &inode)? })
         }
         Change::Release(seconds) => state.end.clone().map(|end| released(end, view.ctx, seconds)),
+        Change::Renew(_) => state.end.clone().map(|end| renewed(end, view.now())),
     };
     if end != state.end {
         let clone_state = Some(Box::new(CloneState { end: end.clone(), ..state.clone() }));

@@ -9,10 +9,8 @@ use crate::clones::replacement::replace;
 use crate::data::{check_unblocked, need_spill};
 use crate::inode::{in_objects, is_file, touch_content, unfilled};
 use crate::resolve::find;
-use pando_proto::mds::{
-    CloneEnd, CloneState, CloneTreeRequest, CloneTreeResponse, Taker, UnshareRequest, UnshareResponse,
-};
-use pando_proto::rights::Squash;
+use pando_proto::mds::{CloneEnd, CloneState, CloneTreeRequest, CloneTreeResponse, UnshareRequest, UnshareResponse};
+use pando_proto::random::mix;
 use pando_proto::{Errno, Error, Ino, MAX_PATH_BYTES, Reason};
 
 use super::create::{NewMode, create_inode};
@@ -21,7 +19,7 @@ use crate::interrupt::{OpResult, invalid};
 use crate::permission::Credentials;
 use crate::repair::lost_parts::check_whole;
 use crate::resolve::entry;
-use crate::snapshots::{copy_for, put_pin, without_origin};
+use crate::snapshots::{add_link_salt, copy_for, put_pin, takers_of, without_origin};
 use crate::trash::retention;
 use crate::view::{MAX_DEPTH, View};
 
@@ -53,6 +51,11 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<C
     let (ino, named) = create_inode(view, who, &entry, source.kind(), NewMode { mode: 0, umask: 0 })?;
     if let Some(origin) = &mut copy.origin {
         origin.clone = ino.0;
+    }
+    add_link_salt(&mut copy, mix(ino.0));
+    // R159: a job's first promotion to a new base is this clone.
+    if request.lifetime.is_some_and(|lifetime| lifetime.is_renewable) {
+        copy.first_after_promotion = view.ns.coverage().stamp + 1;
     }
     copy.clone_state = new_state(view, request, &copy, &named)?;
     // The file may replace another one of this name. Incremental backups notice that only by the ctime.
@@ -102,18 +105,8 @@ fn copy_of(view: &View<'_>, request: &CloneTreeRequest, source: &Inode) -> OpRes
         let text = "too many users have cloned this from each other: list it first with `pando find`";
         return refusal(Errno::ELOOP, text);
     }
-    let squash = view.ctx.limits.as_ref().map(|limits| &limits.squash);
-    let taker = Taker {
-        caller: request.caller.clone(),
-        takes_ownership: request.takes_ownership,
-        squashes_root: matches!(squash, Some(Squash::Root)),
-        squashes_all: matches!(squash, Some(Squash::All(_))),
-        readable_roots: view.ctx.limits.as_ref().map(|limits| limits.readable_roots.clone()).unwrap_or_default(),
-        gets_own_entries: !view.ctx.has_old_ranks,
-        narrows_modes: !view.ctx.has_old_ranks,
-    };
-    let is_root = Credentials::new(request.caller.as_ref()).is_root();
-    let takers = Vec::from_iter((taker.takes_ownership || view.ctx.limits.is_some() || !is_root).then_some(taker));
+    let limits = view.ctx.limits.as_ref();
+    let takers = takers_of(request.caller.as_ref(), request.takes_ownership, limits, !view.ctx.has_old_ranks);
     Ok(copy_for(&takers, source.clone()).ok_or(Errno::EACCES)?)
 }
 

@@ -100,6 +100,7 @@ fn run(mut view: View<'_>, operation: &Operation) -> Outcome {
         Some(Op::ChangeClone(r)) => (clone_state::change(v, r).map(Reply::ChangeClone), path(&r.target)),
         Some(Op::ListClones(r)) => (clone_state::list(v, r).map(Reply::ListClones), path(&r.target)),
         Some(Op::ListChanges(r)) => (snapshots::list_changes(v, r).map(Reply::ListChanges), path(&r.target)),
+        Some(Op::ListTree(r)) => (snapshots::list_tree(v, r).map(Reply::ListTree), path(&r.target)),
         Some(Op::SummarizeTree(r)) => (snapshots::summarize(v, r).map(Reply::SummarizeTree), path(&r.target)),
         Some(Op::Lend(r)) => (lend::lend(v, r).map(Reply::Lend), path(&r.target)),
         Some(Op::Borrow(r)) => (lend::borrow(v, r).map(Reply::Borrow), path(&r.target)),

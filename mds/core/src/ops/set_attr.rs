@@ -8,7 +8,8 @@ use pando_proto::{Errno, Ino};
 use super::flag;
 use crate::data::{clear_privileges, set_size};
 use crate::inode::{
-    Inode, MODE_BITS, S_ISGID, S_ISUID, attr, is_dir, is_file, placement, touch, touch_content, touch_settings,
+    Inode, MODE_BITS, S_ISGID, S_ISUID, attr, is_dir, is_file, placement, set_job_ctime, touch, touch_content,
+    touch_settings,
 };
 use crate::interrupt::OpResult;
 use crate::permission::{Credentials, WRITE};
@@ -29,17 +30,26 @@ pub(crate) fn run(view: &mut View<'_>, request: &SetAttrRequest) -> OpResult<Set
     if request.extend_only && request.mode.is_none() && is_file(&inode) {
         clear_privileges_of_allocation(view, who, request, ino, &mut changed)?;
     }
-    if changed == *inode && request.mode.is_none() && request.uid.is_none() && request.gid.is_none() {
+    if request.job_identity.is_some() && !who.owns(&inode) {
+        return Err(Errno::EPERM.into());
+    }
+    let names_permissions = request.mode.is_some() || request.uid.is_some() || request.gid.is_some();
+    if changed == *inode && !names_permissions && request.job_identity.is_none() {
         return Ok(SetAttrResponse { attr: Some(attr(ino, &inode)), placement: placement(&inode) });
     }
     let permissions = |inode: &Inode| (inode.mode, inode.uid, inode.gid);
     if permissions(&changed) != permissions(&inode) {
         view.raise_routes(&[(ino, &inode)])?;
     }
-    if request.mode.is_some() || request.uid.is_some() || request.gid.is_some() {
+    if names_permissions {
         touch_settings(&mut changed, view.now());
     } else {
         touch(&mut changed, view.now());
+    }
+    if let Some(identity) = &request.job_identity {
+        // R158: a promotion gives the inode all its names as real links, so it leaves the names that it was split from.
+        changed = Inode { inherited_ino: identity.number, was_linked: false, link_salt: 0, ..changed };
+        set_job_ctime(&mut changed, identity.ctime);
     }
     let reply = SetAttrResponse { attr: Some(attr(ino, &changed)), placement: placement(&changed) };
     view.put_inode(ino, Arc::new(changed));

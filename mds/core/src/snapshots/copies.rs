@@ -3,8 +3,11 @@
 use bytes::Bytes;
 use pando_proto::Ino;
 use pando_proto::generation::vintage_of;
-use pando_proto::mds::{CloneHarm, ContentId, DataHome, FileKind, Origin, Taker};
+use pando_proto::mds::{Caller, CloneHarm, ContentId, DataHome, FileKind, Origin, Taker};
+use pando_proto::random::mix;
+use pando_proto::rights::Squash;
 
+use crate::api::Limits;
 use crate::data::clear_privileges;
 use crate::inode::{Inode, S_ISGID, content_id, in_objects, is_dir, is_file};
 use crate::permission::{Credentials, EXECUTE, READ, WRITE};
@@ -25,7 +28,7 @@ pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
             is_counted: false,
             ..(**origin).clone()
         }),
-        None if is_dir(&inode) => (inode.entries > 0).then_some(own),
+        None if is_dir(&inode) => (inode.entries > 0).then_some(Origin { keeps_links: true, ..own }),
         None if !is_file(&inode) || inode.size == 0 => None,
         None if in_objects(&inode) => {
             let lent_bytes = if snapshot == 0 { inode.size } else { 0 };
@@ -38,12 +41,12 @@ pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
         false if is_file(&inode) => Inode { home: DataHome::Inline as i32, ..Inode::default() },
         false => Inode::default(),
     };
-    let inherited_ino = match inode.inherited_ino {
-        0 if !is_dir(&inode) => ino.0,
-        inherited => inherited,
-    };
+    // R158: the bytes of an open file may differ from those of its former links, although its ctime is still theirs.
+    let own_salt = if inode.was_linked && inode.is_being_written { mix(ino.0) } else { 0 };
     Inode {
-        inherited_ino,
+        inherited_ino: if inode.inherited_ino == 0 { ino.0 } else { inode.inherited_ino },
+        link_salt: inode.link_salt.wrapping_add(own_salt),
+        job_ctime: inode.job_ctime.clone(),
         was_linked: inode.was_linked || super::is_linked(&inode),
         kind: inode.kind,
         mode: inode.mode,
@@ -89,6 +92,55 @@ impl FurtherName {
     pub fn of(origin: &Origin, entry: &Inode) -> Option<Self> {
         let is_elsewhere = super::is_linked(entry) && entry.parent != origin.ino;
         is_elsewhere.then_some(Self { snapshot: origin.snapshot, primary_dir: Ino(entry.parent) })
+    }
+}
+
+/// Returns the takers that a new clone adds: none for an exact one. `has_new_rules` is false while the cluster has ranks of
+/// release 0.5.
+pub(crate) fn takers_of(
+    caller: Option<&Caller>,
+    takes_ownership: bool,
+    limits: Option<&Limits>,
+    has_new_rules: bool,
+) -> Vec<Taker> {
+    if !takes_ownership && limits.is_none() && Credentials::new(caller).is_root() {
+        return Vec::new();
+    }
+    let squash = limits.map(|limits| &limits.squash);
+    vec![Taker {
+        // The flag concerns one request, and a taker stays.
+        caller: caller.map(|caller| Caller { overrides_own_modes: false, ..caller.clone() }),
+        takes_ownership,
+        squashes_root: matches!(squash, Some(Squash::Root)),
+        squashes_all: matches!(squash, Some(Squash::All(_))),
+        readable_roots: limits.map(|limits| limits.readable_roots.clone()).unwrap_or_default(),
+        gets_own_entries: has_new_rules,
+        narrows_modes: has_new_rules,
+    }]
+}
+
+/// Returns the entry of a cloned directory for an inode from [`sharing`], unless the clone leaves it out.
+pub(crate) fn entry_of(origin: &Origin, inode: Inode) -> Option<Inode> {
+    let mut entry = copy_for(&origin.takers, inode)?;
+    add_link_salt(&mut entry, origin.link_salt);
+    // R158: a rank of release 0.5 adds no salt, so the links in two of its clones would look like one file.
+    if !origin.keeps_links {
+        entry.was_linked = false;
+        if let Some(below) = &mut entry.origin {
+            below.keeps_links = false;
+        }
+    }
+    Some(entry)
+}
+
+/// Keeps the former hard links in and below an inode apart from those in other clones of the same source (R158).
+pub(crate) fn add_link_salt(inode: &mut Inode, salt: u64) {
+    if inode.was_linked {
+        inode.link_salt = inode.link_salt.wrapping_add(salt);
+    } else if is_dir(inode)
+        && let Some(origin) = &mut inode.origin
+    {
+        origin.link_salt = origin.link_salt.wrapping_add(salt);
     }
 }
 
@@ -173,9 +225,22 @@ fn has_applied(takers: &[Taker], taker: &Taker) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use pando_proto::mds::Caller;
-
     use super::*;
+
+    #[test]
+    fn r158_the_links_below_a_clone_of_release_0_5_stay_separate_in_later_clones() {
+        let dir = Inode { kind: FileKind::Directory.into(), entries: 1, ..Inode::default() };
+        let link = Inode { kind: FileKind::File.into(), nlink: 2, ..Inode::default() };
+        let entry =
+            |dir: &Inode, inode: &Inode| entry_of(dir.origin.as_ref().unwrap(), sharing(1, Ino(6), inode.clone()));
+        let old_clone =
+            Inode { origin: Some(Box::new(Origin { snapshot: 1, ino: 5, ..Origin::default() })), ..dir.clone() };
+        for (source, stays_linked) in [(&dir, true), (&old_clone, false)] {
+            let mut clone = sharing(2, Ino(7), source.clone());
+            add_link_salt(&mut clone, 99);
+            assert_eq!(entry(&entry(&clone, &dir).unwrap(), &link).unwrap().was_linked, stays_linked);
+        }
+    }
 
     #[test]
     fn r130_the_jobs_and_promotions_of_one_user_add_two_takers() {

@@ -8,6 +8,7 @@
 //! | `fill` | the entries of a cloned directory, slice by slice |
 //! | `generations` | the snapshots that a promoted tree keeps, and those that a promotion merges |
 //! | `index` | the index of a snapshot, from which clones derive their entries |
+//! | `listing` | the entries at any depth below a directory, for a job |
 //! | `numbers` | the inode numbers below `.snapshots`, and the way back to the inodes |
 //! | `places` | the present place of an inode, and the right that follows from it |
 //! | `reads` | the reads of an operation below `.snapshots`, of the source of a clone, and of a lent content |
@@ -24,6 +25,7 @@ mod copies;
 mod fill;
 mod generations;
 mod index;
+mod listing;
 mod numbers;
 mod places;
 mod reads;
@@ -46,6 +48,7 @@ use pando_proto::{ClientId, Errno, Error, Ino, SubtreeId};
 
 pub use self::changes::{Changes, Scope};
 pub use self::copies::{FurtherName, copy_for, harms_of, sharing, stand_in_for_names};
+pub(crate) use self::copies::{add_link_salt, entry_of, takers_of};
 pub(crate) use self::fill::without_origin;
 pub use self::fill::{FillKind, Filling, NewEntry};
 pub use self::generations::{first_to_merge, max_generations};
@@ -53,6 +56,7 @@ pub(crate) use self::index::Extent;
 pub use self::index::{
     DERIVED_STAMP, DerivedNames, IndexCache, IndexedDir, Indexer, NamesRead, SharedBody, derive_inodes, read_head,
 };
+pub use self::listing::TreeListing;
 pub use self::numbers::{BY_NUMBER, likely_ino, shown_number};
 pub(crate) use self::places::Places;
 pub use self::reads::{PathRead, SourceRead, has_change_mark, origin_of_top, read_lent};

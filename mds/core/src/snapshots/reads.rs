@@ -18,8 +18,9 @@ use super::numbers::{number_in_path, path_of_number, unknown_number};
 use super::records::AtSnapshot;
 use super::summary::summarize;
 use super::tree::{Request, SnapshotTree};
-use super::{read_only, removed, sharing};
+use super::{TreeListing, read_only, removed, sharing};
 use crate::Namespace;
+use crate::api::Limits;
 use crate::excerpt::{Excerpt, ReadContext, collect_all, for_shell};
 use crate::inode::{Inode, is_dir};
 use crate::interrupt::{Interrupt, OpResult, invalid};
@@ -59,9 +60,11 @@ impl Namespace {
     /// Returns the read that answers the operation which has just failed, if its path leads into `.snapshots`. Other
     /// operations keep their error EROFS.
     pub fn snapshot_read(&self, op: &Op, map: &Arc<ClusterMap>) -> Option<PathRead> {
-        use Op::{Access, GetXattr, ListChanges, ListXattr, ReadFile, Readdir, Readlink, Stat, SummarizeTree};
+        use Op::{
+            Access, GetXattr, ListChanges, ListTree, ListXattr, ReadFile, Readdir, Readlink, Stat, SummarizeTree,
+        };
         let reads_entry = matches!(op, Stat(_) | Access(_) | ReadFile(_) | Readlink(_) | GetXattr(_) | ListXattr(_));
-        if !reads_entry && !matches!(op, Readdir(_) | ListChanges(_) | SummarizeTree(_)) {
+        if !reads_entry && !matches!(op, Readdir(_) | ListChanges(_) | ListTree(_) | SummarizeTree(_)) {
             return None;
         }
         let path = self.last_run.snapshot_path.clone()?;
@@ -83,6 +86,27 @@ impl PathRead {
     /// The errors of the operation in a living tree, and ESTALE if the snapshot has ended.
     pub fn run(&mut self, context: &mut ReadContext<'_>) -> Result<Option<Reply>, Error> {
         for_shell(self.answer(context))
+    }
+
+    /// Finds the directory of a `ListTree`, and returns the reader of its entries. `None` if records are missing.
+    ///
+    /// # Errors
+    /// Fails like [`run`](Self::run), and with EPERM or EACCES if the caller could not clone the directory in this way.
+    pub fn begin_listing(
+        &mut self,
+        context: &mut ReadContext<'_>,
+        limits: Option<&Limits>,
+    ) -> Result<Option<TreeListing>, Error> {
+        let mut begin = || {
+            let Some(Op::ListTree(request)) = &self.operation.op else { return Err(invalid("this is no ListTree")) };
+            let who = Credentials::new(request.caller.as_ref());
+            let (dir, snapshot) = read_tree(&mut self.request, context, &self.dir, |tree| {
+                let (_, dir) = find(tree, who, None, true)?;
+                Ok((dir, tree.entered.ok_or_else(|| invalid("the target of ListTree names no snapshot"))?))
+            })?;
+            TreeListing::new(request, snapshot, &dir, limits)
+        };
+        for_shell(begin())
     }
 
     fn answer(&mut self, context: &mut ReadContext<'_>) -> OpResult<Reply> {

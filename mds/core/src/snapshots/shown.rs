@@ -10,7 +10,7 @@ use pando_proto::mds::{Attr, InodeRecord, Origin};
 use pando_proto::snapshots::number_below;
 use rustc_hash::FxBuildHasher;
 
-use super::{FurtherName, copy_for, sharing, shown_number};
+use super::{FurtherName, entry_of, sharing, shown_number};
 use crate::inode::{Dentry, attr, cost, encode, is_dir};
 
 /// The inodes in the cache of a rank, and the memory of each one at most (I8).
@@ -86,7 +86,7 @@ impl Shown {
         if !self.has_foreign_entries {
             return Some(Self { further_name, ..Self::new(*snapshot, ino, inode) });
         }
-        let inode = copy_for(takers, sharing(*snapshot, ino, inode))?;
+        let inode = entry_of(origin, sharing(*snapshot, ino, inode))?;
         Some(Self {
             id: number_below(self.id, name),
             lasting_ino: number_below(self.lasting_ino, name),

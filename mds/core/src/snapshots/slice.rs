@@ -12,7 +12,8 @@ use prost::Message as _;
 use super::index::{DerivedDir, IndexRead, admits};
 use super::records::{AtSnapshot, Entry};
 use super::{
-    FillKind, Filling, FurtherName, IndexCache, IndexedDir, NewEntry, Places, copy_for, sharing, stand_in_for_names,
+    FillKind, Filling, FurtherName, IndexCache, IndexedDir, NewEntry, Places, copy_for, entry_of, sharing,
+    stand_in_for_names,
 };
 use crate::excerpt::{Excerpt, collect_all, for_shell};
 use crate::inode::{Inode, unfilled};
@@ -149,7 +150,7 @@ impl SliceRead {
 }
 
 /// Does as [`read_copies`], without the further names that a taker may not read (R122).
-fn read_allowed(
+pub(super) fn read_allowed(
     excerpt: &mut Excerpt,
     places: &mut Places<'_>,
     origin: &Origin,
@@ -179,7 +180,7 @@ pub(super) fn read_copies(
         {
             return Ok(None);
         }
-        Ok(copy_for(&origin.takers, sharing(origin.snapshot, ino, inode)).map(|copy| Inode { name, ..copy }))
+        Ok(entry_of(origin, sharing(origin.snapshot, ino, inode)).map(|copy| Inode { name, ..copy }))
     };
     Ok((collect_all(entries.into_iter().map(copy))?.into_iter().flatten().collect(), next))
 }

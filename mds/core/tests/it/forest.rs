@@ -11,6 +11,7 @@ mod clone_ends;
 mod clones;
 mod data;
 mod indexes;
+mod listings;
 mod map;
 mod old_trees;
 mod paths;

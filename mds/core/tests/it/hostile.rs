@@ -61,6 +61,7 @@ proptest! {
             ChangeClone: pando_proto::mds::ChangeCloneRequest { target: target.clone(), ..Default::default() },
             ListClones: pando_proto::mds::ListClonesRequest { target: target.clone(), after: a, ..Default::default() },
             SummarizeTree: pando_proto::mds::SummarizeTreeRequest { target: target.clone(), ..Default::default() },
+            ListTree: pando_proto::mds::ListTreeRequest { target: target.clone(), ..Default::default() },
             ListChanges: pando_proto::mds::ListChangesRequest { target: target.clone(), since: flags, ..Default::default() },
             PutFile: Box::new(pando_proto::mds::PutFileRequest {
                 target: target.clone(), content: Some(pando_proto::mds::put_file_request::Content::Unnamed(a)),

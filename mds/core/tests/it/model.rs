@@ -38,6 +38,8 @@ pub struct Node {
     pub first_source: Option<Id>,
     /// A clone has split the hard links of the source.
     pub was_linked: bool,
+    /// Differs between the clones through which such a node has come.
+    pub link_salt: u64,
     /// The last user who has cloned the node with limits, and whether root has made an exact copy since.
     pub taker: Option<(u32, bool)>,
     /// A clone has left out entries of this directory. Its counts include them until it is filled.
@@ -115,6 +117,7 @@ impl Model {
             is_cloned: false,
             first_source: None,
             was_linked: false,
+            link_salt: 0,
             taker: None,
             lacks_entries: false,
         };

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use pando_proto::generation::MAX_VINTAGE;
 use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::mon::{
-    ChangeSnapshotsRequest, LockSnapshotsRequest, RemoveSnapshots, SetSchedule, Snapshot, TakeSnapshot, WantedIndex,
+    ChangeSnapshotsRequest, HoldSnapshot, LockSnapshotsRequest, RemoveSnapshots, SetSchedule, Snapshot, TakeSnapshot,
+    WantedIndex,
 };
 use pando_proto::snapshots::check_name;
 use pando_proto::{ClientId, Error, SubtreeId};
@@ -16,6 +17,7 @@ use super::{Applied, CHANGED, UNCHANGED};
 use crate::command::CommandError;
 use crate::features::Feature;
 use crate::map::ClusterMap;
+use crate::snapshot_locks::is_used_by_jobs;
 use crate::snapshots::{Snapshots, check_schedule};
 
 /// Indexes that are not complete.
@@ -57,6 +59,7 @@ pub(super) fn change(map: &mut ClusterMap, command: &ChangeSnapshotsRequest) -> 
             edit(map).has_ending_clones = true;
             Ok(CHANGED)
         }
+        Some(Change::Hold(hold)) => self::hold(map, hold),
         None => Err(CommandError::Invalid("the request names no change of the snapshots".to_owned())),
     }
 }
@@ -85,6 +88,21 @@ fn want_index(map: &mut ClusterMap, wanted: WantedIndex) -> Applied {
         return Err(CommandError::InUse(format!("{MAX_WANTED_INDEXES} indexes wait for their turn: try again later")));
     }
     edit(map).wanted_indexes.push(wanted);
+    Ok(CHANGED)
+}
+
+/// Adds a user to a snapshot, and drops those whose sessions have ended (R159).
+fn hold(map: &mut ClusterMap, command: &HoldSnapshot) -> Applied {
+    let user = command.user.unwrap_or_default();
+    let unknown = || CommandError::Unknown(format!("snapshot @{}", command.number));
+    let snapshot = map.open_snapshot(command.number).ok_or_else(unknown)?;
+    if snapshot.users.contains(&user) {
+        return Ok(UNCHANGED);
+    }
+    let mut users = snapshot.users.clone();
+    users.retain(|other| map.session_is_live(ClientId(other.session)));
+    users.push(user);
+    edit(map).by_number.entry(command.number).and_modify(|snapshot| snapshot.users = users);
     Ok(CHANGED)
 }
 
@@ -134,8 +152,9 @@ fn remove(map: &mut ClusterMap, command: &RemoveSnapshots) -> Applied {
         if !command.is_expiry {
             map.check_not_locked(snapshot).map_err(in_use)?;
         }
-        // The lock may be newer than the map in which the sweep has found the expiry.
-        if !map.has_own_lock(snapshot) {
+        // The lock or the user may be newer than the map in which the sweep has found the expiry.
+        let is_in_use = command.is_expiry && is_used_by_jobs(map, snapshot);
+        if !map.has_own_lock(snapshot) && !is_in_use {
             open.push(snapshot.number);
         }
     }

@@ -226,7 +226,8 @@ impl OpenDir {
         {
             return Ok(Found::Head(head));
         }
-        let origin = Origin { snapshot: self.source.snapshot, ino: self.source.dir.0, after, ..Origin::default() };
+        let IndexedDir { snapshot, dir, .. } = self.source;
+        let origin = Origin { snapshot, ino: dir.0, after, keeps_links: true, ..Origin::default() };
         let mut has_outside_links = false;
         let (entries, next) = read_copies(excerpt, &origin, limit, |excerpt, name| {
             has_outside_links |= !places.was_inside(excerpt, name)?;

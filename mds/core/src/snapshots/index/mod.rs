@@ -29,7 +29,7 @@ use pando_proto::mds::{IndexHead, Origin, Taker};
 pub use self::build::Indexer;
 pub use self::cache::{IndexCache, SharedBody};
 pub(crate) use self::read::Extent;
-pub(super) use self::read::{DerivedDir, IndexRead};
+pub(super) use self::read::{DerivedDir, IndexRead, copy_of_entry};
 pub use self::read::{DerivedNames, NamesRead, derive_inodes, read_head};
 use super::copy_for;
 use super::places::is_limited;

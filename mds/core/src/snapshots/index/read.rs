@@ -14,11 +14,11 @@ use super::{DERIVED_STAMP, IndexCache, IndexedDir};
 use crate::Namespace;
 use crate::api::{Fetch, Fetched};
 use crate::excerpt::{Excerpt, Scan, collect_all, for_shell};
-use crate::inode::{Inode, decode_inode, encode, is_dir, unfilled};
+use crate::inode::{Inode, decode_inode, encode, unfilled};
 use crate::interrupt::{OpResult, corrupt};
 use crate::pipeline::redo::decode_record;
 use crate::records::Key;
-use crate::snapshots::copy_for;
+use crate::snapshots::entry_of;
 use crate::snapshots::fill::entry_in;
 use crate::snapshots::shown::lasting_ino;
 
@@ -65,6 +65,22 @@ impl IndexRead<'_> {
     pub fn head(&mut self, source: IndexedDir) -> OpResult<Option<IndexHead>> {
         self.record(source.head())
     }
+
+    /// Returns a page of a directory, by its position in the head.
+    pub fn page(&mut self, source: IndexedDir, position: usize) -> OpResult<Option<IndexPage>> {
+        self.record(source.page(position))
+    }
+}
+
+/// Returns the inode that a clone with this origin gets for an entry of a page, unless it leaves the entry out.
+pub(crate) fn copy_of_entry(origin: &Origin, entry: &IndexEntry) -> OpResult<Option<Inode>> {
+    let Some(mut inode) = entry_of(origin, decode_inode(Ino(origin.ino), &entry.inode)?) else { return Ok(None) };
+    inode.name = Bytes::copy_from_slice(&entry.name);
+    // R151: a page of release 0.5 lacks this number. Any number will do that all clones of the page share.
+    if inode.inherited_ino == 0 {
+        inode.inherited_ino = number_below(Ino(origin.ino), &entry.name).0;
+    }
+    Ok(Some(inode))
 }
 
 /// Reads the head of a directory, if that has an index. This is a reader of an [`Excerpt`].
@@ -115,7 +131,7 @@ impl DerivedDir {
     }
 
     fn page(&self, index: &mut IndexRead<'_>, head: &IndexHead, position: usize) -> OpResult<Vec<Numbered>> {
-        let page: IndexPage = index.record(self.source().page(position))?.ok_or_else(|| self.damaged())?;
+        let page = index.page(self.source(), position)?.ok_or_else(|| self.damaged())?;
         let start = &head.pages[position];
         let mut next_below = self.range.first + start.descendants;
         let numbered = |(entry, ino): (IndexEntry, u64)| {
@@ -128,13 +144,7 @@ impl DerivedDir {
 
     /// Returns the inode of an entry, as a fill would store it.
     fn inode(&self, Numbered { entry, first_below, .. }: &Numbered) -> OpResult<Inode> {
-        let inode = copy_for(&self.origin.takers, decode_inode(self.ino, &entry.inode)?);
-        let mut inode = inode.ok_or_else(|| self.damaged())?;
-        inode.name = Bytes::copy_from_slice(&entry.name);
-        // R151: a page of release 0.5 lacks this number. Any number will do that all clones of the page share.
-        if inode.inherited_ino == 0 && !is_dir(&inode) {
-            inode.inherited_ino = number_below(Ino(self.origin.ino), &entry.name).0;
-        }
+        let mut inode = copy_of_entry(&self.origin, entry)?.ok_or_else(|| self.damaged())?;
         if let Some(origin) = inode.origin.as_mut().filter(|_| entry.descendants > 0) {
             origin.range = Some(DerivedRange { first: *first_below, count: entry.descendants, ..self.range });
         }

@@ -59,7 +59,8 @@ impl Forest {
         let has_come = end.as_ref().is_some_and(|end| end.has_come);
         let path = self.path_of_id(top).unwrap();
         let seconds = [Some(0), Some(0), Some(1), None][step.b % 4];
-        let lifetime = |seconds| Change::Lifetime(CloneLifetime { seconds, follows_session: false });
+        let lifetime =
+            |seconds| Change::Lifetime(CloneLifetime { seconds, follows_session: false, is_renewable: false });
         let change = Some(seconds.map_or(Change::Lasts(true), lifetime));
         let request = ChangeCloneRequest { caller: caller(step.uid), target: at(&path), change };
         self.check(step, Op::ChangeClone(request), |forest| {

@@ -381,6 +381,7 @@ fn run(mut forest: Forest, steps: Vec<Step>) {
         forest.take_snapshot(forest.snapshots.taken[&first].subtree, false);
         forest.check_changes();
         forest.check_summaries();
+        forest.check_listings();
     }
     forest.end();
 }

@@ -111,6 +111,7 @@ impl Forest {
         self.check_snapshot(number);
         self.check_changes();
         self.check_summaries();
+        self.check_listings();
         let removal = RemoveSnapshots { numbers: vec![number], ..Default::default() };
         self.propose(&change_of(Change::Remove(removal))).unwrap();
     }

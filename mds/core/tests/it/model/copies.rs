@@ -48,6 +48,11 @@ impl Model {
         }
         let id = self.make(now, uid, dir, &name, snapshot.node(source).kind, 0)?;
         self.copy(snapshot, source, (dir, id), uid, takes_over);
+        for (_, below) in self.paths_below(id) {
+            let node = self.edit(below);
+            node.link_salt =
+                node.link_salt.wrapping_add(if node.was_linked { pando_proto::random::mix(id) } else { 0 });
+        }
         if !self.is_dir(id) {
             self.edit(id).ctime = now;
         }
