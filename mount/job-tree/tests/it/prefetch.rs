@@ -1,0 +1,95 @@
+//! Prefetch files (R161).
+
+use bytes::Bytes;
+use pando_job_tree::Prefetched;
+use pando_job_tree::prefetch::{CHUNK_BYTES, ChunkKey, Lookup};
+use pando_proto::mds::ContentId;
+
+const LIMIT: u64 = 1 << 20;
+
+fn chunk(ino: u64, size: u64) -> (ChunkKey, Bytes) {
+    let key = ChunkKey::covering(ContentId { ino, version: 1, ctime: 2, size }, &(size - 1..size)).next().unwrap();
+    (key, key.range().map(|at| (at + ino) as u8).collect())
+}
+
+fn job(scope: &str, limit: u64, file: &[u8], piece_bytes: usize) -> Prefetched {
+    let mut prefetched = Prefetched::new(scope.into(), limit);
+    let _ = file.chunks(piece_bytes).all(|piece| prefetched.add_from_file(Bytes::copy_from_slice(piece)));
+    prefetched.end_file();
+    prefetched
+}
+
+/// Reads chunks as a job does. Returns the number of misses.
+fn read(prefetched: &mut Prefetched, chunks: &[(ChunkKey, Bytes)]) -> usize {
+    let misses = |(key, data): &&(ChunkKey, Bytes)| match prefetched.get(*key) {
+        Lookup::Found(found) => {
+            assert_eq!(found, data, "a wrong byte");
+            false
+        }
+        other => {
+            assert_eq!(other, Lookup::Missing);
+            prefetched.add_fetched(*key, data);
+            true
+        }
+    };
+    chunks.iter().filter(misses).count()
+}
+
+fn file_of(chunks: &[(ChunkKey, Bytes)]) -> Vec<u8> {
+    let mut first = job("cluster", LIMIT, b"", 1);
+    assert_eq!(read(&mut first, chunks), chunks.len());
+    first.next_file().unwrap().concat()
+}
+
+#[test]
+fn r161_the_next_job_gets_all_chunks_from_pieces_of_any_size() {
+    let chunks = [chunk(1, 5), chunk(2, CHUNK_BYTES), chunk(3, CHUNK_BYTES + 7), chunk(4, 1)];
+    let file = file_of(&chunks);
+    for piece_bytes in [1, 13, 5000, file.len()] {
+        let mut next = job("cluster", LIMIT, &file, piece_bytes);
+        assert_eq!(read(&mut next, &chunks), 0);
+        assert_eq!((next.reused_bytes(), next.next_file()), (CHUNK_BYTES + 13, None));
+    }
+}
+
+#[test]
+fn r161_a_read_waits_only_for_a_chunk_that_the_file_may_bring() {
+    let [known, other] = [chunk(1, 50), chunk(2, 50)];
+    let file = Bytes::from(file_of(std::slice::from_ref(&known)));
+    let mut prefetched = Prefetched::new("cluster".into(), LIMIT);
+    assert_eq!(prefetched.get(other.0), Lookup::Coming);
+    assert!(prefetched.add_from_file(file.slice(..file.len() - 1)));
+    assert_eq!([known.0, other.0].map(|key| prefetched.get(key)), [Lookup::Coming, Lookup::Missing]);
+    prefetched.end_file();
+    assert_eq!(prefetched.get(known.0), Lookup::Missing);
+}
+
+#[test]
+fn r161_a_damaged_or_foreign_file_gives_no_wrong_byte() {
+    let chunks = [chunk(1, 30), chunk(2, 30), chunk(3, 30)];
+    let file = file_of(&chunks);
+    for at in 0..file.len() {
+        for flip in [1, 3, 0x80] {
+            let mut damaged = file.clone();
+            damaged[at] ^= flip;
+            assert!(read(&mut job("cluster", LIMIT, &damaged, 64), &chunks) > 0, "byte {at}");
+        }
+        assert!(read(&mut job("cluster", LIMIT, &file[..at], 64), &chunks) > 0);
+    }
+    assert_eq!(read(&mut job("other cluster", LIMIT, &file, 64), &chunks), 3);
+}
+
+#[test]
+fn r161_a_job_stores_a_new_file_after_many_misses_or_much_waste_and_within_its_limit() {
+    let chunks = Vec::from_iter((1..=40).map(|ino| chunk(ino, 1000)));
+    let file = file_of(&chunks[..30]);
+    for (reads, stores) in [(0..33, false), (0..34, true), (0..15, false), (0..14, true)] {
+        let mut next = job("cluster", LIMIT, &file, 4096);
+        read(&mut next, &chunks[reads.clone()]);
+        assert_eq!(next.next_file().is_some(), stores, "{reads:?}");
+    }
+    // A job that reads more than fits keeps its file.
+    let mut small = job("cluster", 13_000, &file, 4096);
+    assert_eq!(read(&mut small, &chunks), 30);
+    assert_eq!(small.next_file(), None);
+}
