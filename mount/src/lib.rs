@@ -8,6 +8,7 @@
 //! | `handles` | open files and directories |
 //! | `kernel_cache` | names, attributes and pages that the kernel keeps (R43, R44) |
 //! | `snapshots` | the requests below `.snapshots`, and mounted snapshots (R107, R135) |
+//! | [`job`] | the file system of a job that keeps its changes on this machine (R160) |
 //! | `hand_over` | another process continues the mount, for an update or after a crash (R140, R141) |
 //! | [`supervisor`] | the process that starts the next one |
 //! | `mount_table` | [`MountEntry`]: the mounts of this machine |
@@ -22,6 +23,7 @@
 mod disk_cache;
 mod hand_over;
 mod handles;
+pub mod job;
 mod kernel_cache;
 mod metrics;
 mod mount;

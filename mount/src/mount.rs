@@ -83,6 +83,12 @@ pub enum MountError {
     /// The directory of the disk cache is refused.
     #[error("{0}")]
     DiskCache(String),
+    /// The names of a job's base exceed their part of the memory.
+    #[error("the names of the base need more than half of `cache_bytes`: raise it with -o, or leave --local out")]
+    TooManyNames,
+    /// The directory for the written bytes of a job takes no file.
+    #[error("the job cannot keep its changes in {0}: {1}: set TMPDIR to a directory that you may write")]
+    NoLocalRoom(PathBuf, io::Error),
     /// Any other error of the operating system.
     #[error("cannot mount {0}: {1}")]
     Io(PathBuf, io::Error),
@@ -454,19 +460,23 @@ async fn repeat_while_away<T, F: Future<Output = Result<T, Error>>>(
     Retry::every(RETRY_DELAY).for_time(wait).run(is_away, attempt).await
 }
 
-fn joined<T>(outcome: Result<io::Result<T>, tokio::task::JoinError>) -> io::Result<T> {
+pub(crate) fn joined<T>(outcome: Result<io::Result<T>, tokio::task::JoinError>) -> io::Result<T> {
     outcome.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
 fn config(options: &MountOptions, source: &str) -> Config {
     let mut config = Config::default();
     config.acl = if options.allow_other { SessionACL::All } else { SessionACL::Owner };
+    config.mount_options = kernel_options(options, options.shown_source.as_deref().unwrap_or(source), SUBTYPE);
+    config
+}
+
+/// Returns the options for mount(2).
+pub(crate) fn kernel_options(options: &MountOptions, source: &str, subtype: &str) -> Vec<MountOption> {
     // fuser passes `MountOption::Subtype` only to fusermount3, and not to mount(2).
-    let subtype = MountOption::CUSTOM(format!("subtype={SUBTYPE}"));
-    config.mount_options =
-        vec![MountOption::FSName(options.shown_source.as_deref().unwrap_or(source).to_owned()), subtype];
+    let mut list = vec![MountOption::FSName(source.to_owned()), MountOption::CUSTOM(format!("subtype={subtype}"))];
     // The kernel checks permissions itself, because it walks through cached names without a request (R43).
-    config.mount_options.push(MountOption::DefaultPermissions);
+    list.push(MountOption::DefaultPermissions);
     let is_root = rustix::process::geteuid().is_root();
     let flags = [
         (options.read_only, MountOption::RO),
@@ -474,8 +484,8 @@ fn config(options: &MountOptions, source: &str) -> Config {
         (is_root, if options.no_suid { MountOption::NoSuid } else { MountOption::Suid }),
         (is_root, if options.no_dev { MountOption::NoDev } else { MountOption::Dev }),
     ];
-    config.mount_options.extend(flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, option)| option));
-    config
+    list.extend(flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, option)| option));
+    list
 }
 
 fn check_mount_point(path: &Path) -> Result<(), MountError> {
@@ -494,7 +504,7 @@ fn check_mount_point(path: &Path) -> Result<(), MountError> {
     }
 }
 
-fn mount_error(path: &Path, error: io::Error) -> MountError {
+pub(crate) fn mount_error(path: &Path, error: io::Error) -> MountError {
     if !Path::new("/dev/fuse").exists() {
         return MountError::NoFuse;
     }

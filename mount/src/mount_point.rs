@@ -54,8 +54,8 @@ pub struct MountPoint {
 }
 
 impl MountPoint {
-    /// Notes the file system that was just mounted on an absolute path.
-    pub(crate) fn new(path: PathBuf) -> Self {
+    /// Notes the file system that is mounted on an absolute path now.
+    pub fn new(path: PathBuf) -> Self {
         Self { entry: MountEntry::at(&path).ok().flatten(), path }
     }
 
@@ -73,7 +73,15 @@ impl MountPoint {
     /// Unmounts as soon as no program uses the mount. A lazy unmount would uncover the directory before that.
     pub(crate) async fn unmount_when_idle(&self) -> io::Result<()> {
         let is_busy = |error: &io::Error| error.kind() == io::ErrorKind::ResourceBusy;
-        Retry::every(BUSY_RETRY_DELAY).run(is_busy, || self.unmount(UnmountFlags::empty())).await
+        Retry::every(BUSY_RETRY_DELAY).run(is_busy, || self.unmount_if_idle()).await
+    }
+
+    /// Unmounts, unless a program uses the mount.
+    ///
+    /// # Errors
+    /// EBUSY, or another refusal of the operating system.
+    pub async fn unmount_if_idle(&self) -> io::Result<()> {
+        self.unmount(UnmountFlags::empty()).await
     }
 
     /// Unmounts at once. The calls of programs that use the mount fail from now on, if the caller is root.

@@ -111,6 +111,11 @@ impl MountEntry {
         self.kind.strip_prefix("fuse.") == Some(SUBTYPE) || self.kind == "fuse" && self.source.contains(":/")
     }
 
+    /// Returns true for the tree of a job that keeps its changes on this machine.
+    pub fn is_of_job(&self) -> bool {
+        self.kind.strip_prefix("fuse.") == Some(crate::job::JOB_SUBTYPE)
+    }
+
     /// Changes the options that the kernel enforces for the mount on `dir`: `ro`, `nosuid`, `nodev` and `noexec`.
     ///
     /// # Errors

@@ -9,7 +9,7 @@
 
 #[cfg(test)]
 mod compatibility;
-mod control;
+pub mod control;
 mod crashes;
 mod machine;
 mod messages;

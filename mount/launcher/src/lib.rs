@@ -13,16 +13,20 @@
 mod addresses;
 mod job;
 mod leftovers;
+mod list_ahead;
 pub mod namespaces;
 mod processes;
 mod program;
 pub mod server;
 mod signals;
 mod ssh;
+mod users;
 
 pub use addresses::{Addresses, git_settings};
 pub use job::Job;
+pub use list_ahead::list_ahead;
 pub use processes::{JobProcesses, MountNamespace};
 pub use program::{Ending, Program, Variables};
 pub use server::Server;
 pub use signals::Signals;
+pub use users::{Users, users_of};

@@ -1,4 +1,4 @@
-//! The socket on which a supervisor takes updates.
+//! The socket on which a supervisor takes updates, and a workspace its commands.
 //!
 //! The name is abstract (unix(7)), so it needs no directory, and ends with the supervisor. It has the device number of the
 //! mount, and a random part that no other user can take first. Each side checks the user of the other one.
@@ -35,6 +35,10 @@ pub(super) fn prefix(device: &str) -> String {
     format!("pando-mount-{device}-")
 }
 
+/// Opens the socket for the mount with this device number.
+///
+/// # Errors
+/// The operating system refuses a socket.
 pub fn listen(device: &str) -> io::Result<Listener> {
     let name = format!("{}{:016x}", prefix(device), RandomState::new().hash_one(()));
     Listener::bind(&SocketAddrUnix::new_abstract_name(name.as_bytes())?)
@@ -56,14 +60,14 @@ pub async fn next_caller(listener: &Listener) -> Link {
 }
 
 /// Asks a caller for its request and its program.
-pub async fn read_request(caller: &Link) -> Option<(Update, Option<OwnedFd>)> {
+pub(super) async fn read_request(caller: &Link) -> Option<(Update, Option<OwnedFd>)> {
     caller.send(&Answer::Ready, &[]).await.ok()?;
     let (request, mut files) = timeout(REQUEST_TIMEOUT, caller.receive()).await.ok()?.ok()?;
     Some((request, files.pop()))
 }
 
 /// Connects to the supervisors with the device number of a mount. That of an earlier mount may not have ended yet.
-fn connect(entry: &MountEntry) -> Vec<Link> {
+pub fn connect(entry: &MountEntry) -> Vec<Link> {
     let names = pando_rpc::procfs::abstract_sockets();
     let connect = |name: String| Link::connect(&SocketAddrUnix::new_abstract_name(name.as_bytes()).ok()?).ok();
     let links = names.into_iter().filter(|name| name.starts_with(&prefix(&entry.device))).filter_map(connect);

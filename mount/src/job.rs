@@ -1,0 +1,265 @@
+//! [`JobMount`]: the file system of one job. It reads a snapshot, and keeps all changes on this machine (R160).
+//!
+//! [`pando_job_tree`] decides. This shell has the requests of the kernel, those to the cluster, and the local disk.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `names` | the requests for all names of the base |
+//! | `filesystem`, `attributes` | the requests of the kernel, and attributes in its form |
+//! | `contents` | the reads of the base's files |
+//! | `prefetch_files` | the choice, the reading and the storing of prefetch files |
+//! | `spill` | the local file for written bytes |
+//! | `upload` | the steps that give a clone the changes |
+
+mod attributes;
+mod contents;
+mod filesystem;
+mod names;
+mod prefetch_files;
+mod spill;
+mod upload;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use fuser::{Config, MountOption, Session, SessionACL};
+use pando_client::internal::Node;
+use pando_client::{Client, ClientBuilder};
+use pando_disk_cache::{ContentStore as _, DiskCache};
+use pando_job_tree::{Blocks, Loader, Tree};
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
+use self::contents::BaseContents;
+use self::filesystem::JobFilesystem;
+pub use self::prefetch_files::PrefetchChoice;
+use self::prefetch_files::PrefetchFiles;
+use self::spill::SpillFile;
+pub use self::upload::Stored;
+use crate::mount::{joined, mount_error};
+use crate::{MountError, MountOptions, MountPoint};
+pub use pando_job_tree::Owner;
+
+/// The part of the type `fuse.pando-job` after the dot.
+pub(crate) const JOB_SUBTYPE: &str = "pando-job";
+/// The parts of the option `cache_bytes` for the names, for written bytes, and for a prefetch file. The chunks that this
+/// file lacks get the same part again, and so do the guesses for their neighbours.
+const NAMES_DIVISOR: u64 = 2;
+const DATA_DIVISOR: u64 = 8;
+
+/// The users who can enter a job's tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Audience {
+    /// All users for whom the permissions allow it. That is for a mount in the job's own namespace.
+    All,
+    /// The user who mounts.
+    Owner,
+    /// That user, and root. The top directory shows no permissions for others, because the kernel answers from its caches.
+    OwnerAndRoot,
+}
+
+/// The tree that a job starts from.
+#[derive(Clone, Debug)]
+pub struct JobSource {
+    /// The user who reads the snapshot. Its deadline is the longest outage that the job survives.
+    pub reader: Client,
+    /// A directory in a snapshot.
+    pub path: PathBuf,
+    /// Set if the job takes the tree over, as a clone can. All files then show this local owner.
+    pub only_owner: Option<Owner>,
+    /// The prefetch files.
+    pub prefetch: PrefetchChoice,
+    /// The longest wait for a prefetch file, without which the job works too.
+    pub prefetch_deadline: Duration,
+}
+
+/// The work of a job's mount so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JobCounts {
+    /// The entries of the base.
+    pub entries: u64,
+    /// The bytes that programs have waited for, and the reads for these.
+    pub fetched_bytes: u64,
+    /// See `fetched_bytes`.
+    pub fetches: u64,
+    /// The bytes that programs have read from the prefetch file.
+    pub reused_bytes: u64,
+    /// The requests of the kernel.
+    pub requests: u64,
+}
+
+/// The disk cache of a job, if its options name one.
+pub struct JobDiskCache(Option<Arc<DiskCache>>);
+
+impl JobDiskCache {
+    /// Opens the cache for a job whose tree is not mounted on `at` yet.
+    ///
+    /// # Errors
+    /// The directory is refused.
+    pub async fn open(options: &MountOptions, at: &Path) -> Result<Self, MountError> {
+        crate::disk_cache::open(options, Some(at)).await.map(Self).map_err(MountError::DiskCache)
+    }
+
+    /// Gives a session the cache, and the threads of the options.
+    pub fn attach(&self, builder: ClientBuilder, options: &MountOptions) -> ClientBuilder {
+        let builder = builder.data_threads(options.data_threads());
+        self.0.iter().fold(builder, |builder, disk| builder.content_store(Arc::clone(disk) as _))
+    }
+
+    /// Waits for the writes to the cache. Returns the bytes that have come from it.
+    pub async fn finish(&self) -> Option<u64> {
+        let disk = self.0.as_ref()?;
+        disk.flush().await;
+        Some(disk.counters().hit_bytes.load(Relaxed))
+    }
+}
+
+/// The tree, with what the shell notes about its use.
+struct TreeState {
+    tree: Tree,
+    requests: u64,
+    /// All changes fail, because the tree is being stored.
+    is_frozen: bool,
+    /// A page that a program has changed through a mapping could not be written.
+    lost_write: Option<pando_proto::Errno>,
+}
+
+/// A job's tree that is ready to be mounted.
+pub struct LoadedJob {
+    state: Arc<Mutex<TreeState>>,
+    contents: Arc<BaseContents>,
+    files: PrefetchFiles,
+    spill: Arc<std::fs::File>,
+    entries: u64,
+}
+
+impl LoadedJob {
+    /// Fetches all names of the base, and begins to fetch its prefetch file.
+    ///
+    /// # Errors
+    /// The cluster refuses, the names exceed the memory, or the local disk takes no file.
+    pub async fn load(source: JobSource, options: &MountOptions) -> Result<Self, MountError> {
+        let memory = options.cache.bytes;
+        let spill = SpillFile::create(options.cache_dir.as_deref())?;
+        let top = Node::at(&source.reader, &source.path)?.with_flags(|caller| caller.overrides_own_modes = true);
+        let (_, place) = source.reader.find_with_place(&source.path).await?;
+        let place = place.ok_or_else(|| MountError::NotADirectory(source.path.clone()))?;
+        let contents = Arc::new(BaseContents::new(top.client().clone(), place, memory / DATA_DIVISOR));
+        let files = PrefetchFiles::new(source.reader.with_deadline(source.prefetch_deadline), source.prefetch);
+        pando_rpc::spawn(files.clone().read_into(Arc::clone(&contents)));
+
+        let file = spill.file();
+        let blocks = Blocks::new(Box::new(spill), (memory / DATA_DIVISOR) as usize);
+        let seed = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), source.reader.id());
+        let loader = Loader::new(blocks, source.only_owner, seed);
+        let tree = names::load(&top, loader, source.only_owner.is_some(), memory / NAMES_DIVISOR).await?;
+        let entries = tree.node_count() as u64 - 1;
+        let state = Arc::new(Mutex::new(TreeState { tree, requests: 0, is_frozen: false, lost_write: None }));
+        Ok(Self { state, contents, files, spill: file, entries })
+    }
+
+    /// Mounts the tree on an absolute path. The table of mounts shows `shown_source`.
+    ///
+    /// # Errors
+    /// The operating system refuses it.
+    pub async fn mount(
+        self: &Arc<Self>,
+        at: &Path,
+        shown_source: &str,
+        audience: Audience,
+        options: &MountOptions,
+    ) -> Result<JobMount, MountError> {
+        let mut config = Config::default();
+        config.acl = if audience == Audience::Owner { SessionACL::Owner } else { SessionACL::All };
+        config.mount_options = crate::mount::kernel_options(options, shown_source, JOB_SUBTYPE);
+        config.mount_options.push(MountOption::NoAtime);
+        let kernel = Arc::new(OnceLock::new());
+        let filesystem = JobFilesystem::new(Arc::clone(self), Arc::clone(&kernel), audience == Audience::OwnerAndRoot);
+        let place = at.to_owned();
+        let mounting = move || Ok((Session::new(filesystem, &place, &config)?, MountPoint::new(place)));
+        let mounted = joined(tokio::task::spawn_blocking(mounting).await);
+        let (session, point) = mounted.map_err(|error| mount_error(at, error))?;
+        kernel.get_or_init(|| session.notifier());
+        let served = tokio::task::spawn_blocking(move || session.run());
+        Ok(JobMount { job: Arc::clone(self), point, served: Some(served) })
+    }
+
+    /// Returns a number that each change of the tree raises.
+    pub fn change_count(&self) -> u64 {
+        self.state.lock().tree.change_count()
+    }
+
+    /// Returns the work so far.
+    pub fn counts(&self) -> JobCounts {
+        JobCounts {
+            entries: self.entries,
+            fetched_bytes: self.contents.fetched_bytes.load(Relaxed),
+            fetches: self.contents.fetches.load(Relaxed),
+            reused_bytes: self.contents.prefetched.lock().reused_bytes(),
+            requests: self.state.lock().requests,
+        }
+    }
+
+    /// Returns the error after which the job cannot read its base any more.
+    pub fn failure(&self) -> Option<pando_client::Error> {
+        self.contents.failure.borrow().clone()
+    }
+
+    /// Waits for that error.
+    pub async fn await_failure(&self) -> pando_client::Error {
+        let mut failure = self.contents.failure.subscribe();
+        loop {
+            if let Some(error) = failure.borrow_and_update().clone() {
+                return error;
+            }
+            let _ = failure.changed().await;
+        }
+    }
+
+    /// Returns the error of the local disk, if that has lost a write to a mapped file. No program may have noticed it.
+    pub fn lost_write(&self) -> Option<pando_proto::Errno> {
+        self.state.lock().lost_write
+    }
+
+    /// Ends all changes, and gives them to a clone of the base. `maker` has made the clone.
+    ///
+    /// # Errors
+    /// The cluster refuses a change, or the local disk fails. The clone then has some of the changes.
+    pub async fn store_in(&self, maker: &Client, clone: &Path) -> pando_client::Result<Stored> {
+        self.state.lock().is_frozen = true;
+        upload::store(&self.state, maker, clone).await
+    }
+
+    /// Stores a prefetch file for the next job, if that is of use and allowed. Returns its size. The reads of a job that
+    /// has failed replace no file.
+    pub async fn store_prefetch_file(&self, has_succeeded: bool) -> u64 {
+        let Some(parts) = self.contents.prefetched.lock().next_file() else { return 0 };
+        self.files.store(parts, has_succeeded).await
+    }
+}
+
+/// The mount of a job. Dropping it does not end the mount.
+pub struct JobMount {
+    /// The tree.
+    pub job: Arc<LoadedJob>,
+    point: MountPoint,
+    served: Option<JoinHandle<io::Result<()>>>,
+}
+
+impl JobMount {
+    /// Returns the place of the mount.
+    pub fn point(&self) -> &MountPoint {
+        &self.point
+    }
+
+    /// Waits until the kernel has ended the mount.
+    pub async fn ended(&mut self) {
+        if let Some(served) = &mut self.served {
+            let _ = served.await;
+        }
+        self.served = None;
+    }
+}

@@ -1,0 +1,91 @@
+//! The attributes of a job's inodes in the form of the kernel, and the other way round.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use fuser::{Errno, FileAttr, FileType, INodeNo, TimeOrNow};
+use pando_job_tree::{NodeId, Tree};
+use pando_proto::mds::FileKind;
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::requests::convert::{BLOCK_BYTES, PREFERRED_IO_BYTES};
+
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
+/// The permissions that a hidden top directory does not show.
+const HIDDEN_BITS: u32 = 0o077;
+
+pub fn errno(errno: pando_proto::Errno) -> Errno {
+    Errno::from_i32(errno.0)
+}
+
+/// Returns the time for a change.
+pub fn now() -> i64 {
+    let now = clock_gettime(ClockId::Realtime);
+    now.tv_sec.saturating_mul(NANOS_PER_SECOND).saturating_add(now.tv_nsec)
+}
+
+/// Converts a time of a `setattr`. One that the cluster cannot store becomes the nearest one that it can.
+pub fn nanos(time: TimeOrNow, now: i64) -> i64 {
+    let TimeOrNow::SpecificTime(time) = time else { return now };
+    let count = |span: Duration| i64::try_from(span.as_nanos()).unwrap_or(i64::MAX);
+    time.duration_since(UNIX_EPOCH).map_or_else(|before| -count(before.duration()), count)
+}
+
+fn time(nanos: i64) -> SystemTime {
+    let span = Duration::from_nanos(nanos.unsigned_abs());
+    if nanos < 0 { UNIX_EPOCH - span } else { UNIX_EPOCH + span }
+}
+
+pub fn file_type(kind: FileKind) -> FileType {
+    match kind {
+        FileKind::File | FileKind::Unspecified => FileType::RegularFile,
+        FileKind::Directory => FileType::Directory,
+        FileKind::Symlink => FileType::Symlink,
+        FileKind::Fifo => FileType::NamedPipe,
+        FileKind::Socket => FileType::Socket,
+        FileKind::CharDevice => FileType::CharDevice,
+        FileKind::BlockDevice => FileType::BlockDevice,
+    }
+}
+
+/// Returns the kind in the mode of mknod(2).
+pub fn file_kind(mode: u32) -> FileKind {
+    match mode & libc::S_IFMT {
+        libc::S_IFIFO => FileKind::Fifo,
+        libc::S_IFSOCK => FileKind::Socket,
+        libc::S_IFCHR => FileKind::CharDevice,
+        libc::S_IFBLK => FileKind::BlockDevice,
+        _ => FileKind::File,
+    }
+}
+
+/// Returns the attributes of an inode. With `hides_top`, only its owner may enter the top directory.
+pub fn of(tree: &Tree, id: NodeId, hides_top: bool) -> pando_job_tree::Result<FileAttr> {
+    let (found, stored_bytes) = tree.attributes(id)?;
+    let mode = if hides_top && id == NodeId::TOP { found.mode & !HIDDEN_BITS } else { found.mode };
+    Ok(FileAttr {
+        ino: INodeNo(id.0),
+        size: found.size,
+        // A mapping may have data that only the kernel knows, and `tar --sparse` does not read a file without blocks.
+        blocks: stored_bytes.div_ceil(BLOCK_BYTES).max(u64::from(found.kind == FileKind::File && found.size > 0)),
+        atime: time(found.atime),
+        mtime: time(found.mtime),
+        ctime: time(found.ctime),
+        crtime: UNIX_EPOCH,
+        kind: file_type(found.kind),
+        perm: mode as u16,
+        nlink: found.links,
+        uid: found.uid,
+        gid: found.gid,
+        rdev: found.device,
+        blksize: PREFERRED_IO_BYTES,
+        flags: 0,
+    })
+}
+
+/// Returns the mode that a chmod(2) stores. A call like `chmod -R u+w .` does not mean to remove the hidden permissions.
+pub fn stored_mode(tree: &Tree, id: NodeId, mode: u32, hides_top: bool) -> u32 {
+    match tree.attributes(id) {
+        Ok((found, _)) if hides_top && id == NodeId::TOP && mode & HIDDEN_BITS == 0 => mode | found.mode & HIDDEN_BITS,
+        _ => mode,
+    }
+}

@@ -1,0 +1,523 @@
+//! The requests of the kernel to the mount of a job, and their replies (R160).
+//!
+//! Nobody else changes the tree, so the kernel keeps names, attributes and pages for ever. Each request is answered at once,
+//! except for a read that needs the cluster. Flushes, syncs and locks get ENOSYS, after which the kernel sends no more.
+
+use std::ffi::OsStr;
+use std::io;
+use std::ops::Range;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use fuser::{
+    BsdFileFlags, Errno, FileAttr, FileHandle, Filesystem, FopenFlags, INodeNo, InitFlags, IoctlFlags, KernelConfig,
+    LockOwner, Notifier, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
+    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow,
+    WriteFlags,
+};
+use pando_job_tree::{AttributeChanges, NewNode, NodeId, Owner, RenameMode, Tree, XattrChange};
+use pando_proto::MAX_NAME_BYTES;
+use pando_proto::acl::XATTRS;
+use pando_proto::mds::{FileKind, XattrMode};
+use rustix::fs::{FallocateFlags, XattrFlags};
+use rustix::thread::CapabilitySet;
+use tokio::runtime::Handle;
+
+use super::LoadedJob;
+use super::attributes::{self, errno, file_kind, file_type, nanos, now};
+use super::contents::BaseFile;
+use crate::Result;
+use crate::requests::answers::{answer, data, empty, xattr};
+use crate::requests::caller::Processes;
+use crate::requests::convert::{ABSENT, GENERATION};
+use crate::snapshots::unopened::{IS_SAFE_FOR_FILES, NO_HANDLE};
+
+/// The time for which the kernel keeps what it has got.
+const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Reads ahead that the kernel may have open.
+const MAX_BACKGROUND_REQUESTS: u16 = 256;
+/// The flags of an open file, on a kernel that sends opens.
+const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FOPEN_NOFLUSH);
+
+type TreeResult<T> = pando_job_tree::Result<T>;
+
+pub struct JobFilesystem {
+    job: Arc<LoadedJob>,
+    runtime: Handle,
+    kernel: Arc<OnceLock<Notifier>>,
+    has_acls: bool,
+    hides_top: bool,
+    /// The kernel works without opens of files, and without those of directories.
+    skips_opens: [bool; 2],
+}
+
+fn id(ino: INodeNo) -> NodeId {
+    NodeId(ino.0)
+}
+
+fn new_node(kind: FileKind, mode: u32, umask: u32, fuser::Owner { uid, gid }: fuser::Owner) -> NewNode<'static> {
+    NewNode { kind, mode, umask, owner: Owner { uid, gid }, device: 0, link_target: b"" }
+}
+
+fn entry(reply: ReplyEntry) -> impl FnOnce(Result<FileAttr>) {
+    answer!(reply, |found| reply.entry(&FOR_EVER, &found, GENERATION))
+}
+
+fn attr(reply: ReplyAttr) -> impl FnOnce(Result<FileAttr>) {
+    answer!(reply, |found| reply.attr(&FOR_EVER, &found))
+}
+
+fn created(reply: ReplyCreate) -> impl FnOnce(Result<FileAttr>) {
+    answer!(reply, |found| reply.created(&FOR_EVER, &found, GENERATION, NO_HANDLE, OPEN_FLAGS))
+}
+
+impl JobFilesystem {
+    /// The present runtime fetches the bytes of the base. The caller sets `kernel` before the session runs.
+    pub fn new(job: Arc<LoadedJob>, kernel: Arc<OnceLock<Notifier>>, hides_top: bool) -> Self {
+        let has_acls = job.contents.has_acls();
+        Self { has_acls, job, runtime: Handle::current(), kernel, hides_top, skips_opens: [false; 2] }
+    }
+
+    /// Counts a request, and runs it.
+    fn look<T>(&self, call: impl FnOnce(&mut Tree) -> TreeResult<T>) -> Result<T> {
+        let mut state = self.job.state.lock();
+        state.requests += 1;
+        call(&mut state.tree).map_err(errno)
+    }
+
+    /// Does the same with a change, which gets the time.
+    fn change<T>(&self, call: impl FnOnce(&mut Tree, i64) -> TreeResult<T>) -> Result<T> {
+        let mut state = self.job.state.lock();
+        state.requests += 1;
+        if state.is_frozen { Err(Errno::EROFS) } else { call(&mut state.tree, now()).map_err(errno) }
+    }
+
+    /// Returns the attributes for a reply that gives the kernel a reference to the inode.
+    fn remembered(&self, tree: &mut Tree, node: NodeId) -> TreeResult<FileAttr> {
+        tree.remember(node);
+        attributes::of(tree, node, self.hides_top)
+    }
+
+    fn create_node(&self, dir: INodeNo, name: Option<&OsStr>, new: &NewNode<'_>) -> Result<FileAttr> {
+        self.change(|tree, now| {
+            let node = tree.create(id(dir), name.map(OsStr::as_bytes), new, now)?;
+            self.remembered(tree, node)
+        })
+    }
+
+    /// Refuses the attributes of ACLs if the cluster has none. Programs like `cp -a` expect this error.
+    fn check_supported(&self, name: &[u8]) -> Result<()> {
+        let is_supported = !name.starts_with(b"system.") || self.has_acls && XATTRS.contains(&name);
+        if is_supported { Ok(()) } else { Err(Errno::EOPNOTSUPP) }
+    }
+
+    fn change_xattr(&self, request: &Request, ino: INodeNo, mut change: XattrChange<'_>) -> Result<()> {
+        self.check_supported(change.name)?;
+        self.change(|tree, now| {
+            let (found, _) = tree.attributes(id(ino))?;
+            if found.mode & libc::S_ISGID != 0 && request.gid() != Some(found.gid) {
+                let processes = Processes::new();
+                let groups = processes.credentials(request.pid()).map(|it| it.groups).unwrap_or_default();
+                change.clears_setgid = !groups.contains(&found.gid)
+                    && !processes.has_capability_over(request.pid(), CapabilitySet::FSETID, found.uid);
+            }
+            tree.change_xattr(id(ino), &change, now)
+        })
+    }
+}
+
+/// Completes a read with the bytes of the base.
+fn complete_read(job: &LoadedJob, node: NodeId, range: &Range<u64>, base: Bytes) -> Result<Bytes> {
+    job.state.lock().tree.read(node, range, base).map_err(errno)
+}
+
+impl Filesystem for JobFilesystem {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        let offered = config.capabilities();
+        let mut wanted = InitFlags::FUSE_PARALLEL_DIROPS
+            | InitFlags::FUSE_CACHE_SYMLINKS
+            | InitFlags::FUSE_DO_READDIRPLUS
+            // The kernel then asks for the capabilities of a file before its first write only.
+            | InitFlags::FUSE_HANDLE_KILLPRIV_V2;
+        wanted.set(InitFlags::FUSE_POSIX_ACL | InitFlags::FUSE_DONT_MASK, self.has_acls);
+        self.skips_opens = [
+            offered.contains(InitFlags::FUSE_NO_OPEN_SUPPORT) && *IS_SAFE_FOR_FILES,
+            offered.contains(InitFlags::FUSE_NO_OPENDIR_SUPPORT),
+        ];
+        let _ = config.set_max_background(MAX_BACKGROUND_REQUESTS);
+        config.add_capabilities(wanted & offered).map_err(|_| io::Error::other("the kernel refuses its own features"))
+    }
+
+    fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
+        self.job.state.lock().tree.forget(id(ino), lookups);
+    }
+
+    fn lookup(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        entry(reply)(self.look(|tree| match tree.lookup(id(dir), name.as_bytes())? {
+            Some(node) => self.remembered(tree, node),
+            None => Ok(ABSENT),
+        }));
+    }
+
+    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        attr(reply)(self.look(|tree| attributes::of(tree, id(ino), self.hides_top)));
+    }
+
+    fn setattr(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        mode: Option<u32>,
+        uid: Option<u32>,
+        gid: Option<u32>,
+        size: Option<u64>,
+        atime: Option<TimeOrNow>,
+        mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>,
+        _: Option<FileHandle>,
+        _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>,
+        _bkuptime: Option<SystemTime>,
+        _flags: Option<BsdFileFlags>,
+        clears_setuid: bool,
+        reply: ReplyAttr,
+    ) {
+        attr(reply)(self.change(|tree, now| {
+            let mode = mode.map(|mode| attributes::stored_mode(tree, id(ino), mode, self.hides_top));
+            let [atime, mtime] = [atime, mtime].map(|time| time.map(|time| nanos(time, now)));
+            tree.set_attributes(id(ino), &AttributeChanges { mode, uid, gid, size, atime, mtime, clears_setuid }, now)?;
+            attributes::of(tree, id(ino), self.hides_top)
+        }));
+    }
+
+    fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
+        data(reply)(self.look(|tree| tree.link_target(id(ino)).map(Bytes::copy_from_slice)));
+    }
+
+    fn mknod(
+        &self,
+        _: &Request,
+        dir: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        device: u32,
+        owner: fuser::Owner,
+        reply: ReplyEntry,
+    ) {
+        let new = NewNode { device, ..new_node(file_kind(mode), mode, umask, owner) };
+        entry(reply)(self.create_node(dir, Some(name), &new));
+    }
+
+    fn mkdir(
+        &self,
+        _: &Request,
+        dir: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        owner: fuser::Owner,
+        reply: ReplyEntry,
+    ) {
+        entry(reply)(self.create_node(dir, Some(name), &new_node(FileKind::Directory, mode, umask, owner)));
+    }
+
+    fn symlink(&self, _: &Request, dir: INodeNo, name: &OsStr, to: &Path, owner: fuser::Owner, reply: ReplyEntry) {
+        let new = NewNode { link_target: to.as_os_str().as_bytes(), ..new_node(FileKind::Symlink, 0o777, 0, owner) };
+        entry(reply)(self.create_node(dir, Some(name), &new));
+    }
+
+    fn create(
+        &self,
+        _: &Request,
+        dir: INodeNo,
+        name: &OsStr,
+        mode: u32,
+        umask: u32,
+        _flags: i32,
+        _kill_suid_gid: bool,
+        owner: fuser::Owner,
+        reply: ReplyCreate,
+    ) {
+        created(reply)(self.create_node(dir, Some(name), &new_node(FileKind::File, mode, umask, owner)));
+    }
+
+    fn tmpfile(
+        &self,
+        _: &Request,
+        dir: INodeNo,
+        mode: u32,
+        umask: u32,
+        _flags: i32,
+        _kill_suid_gid: bool,
+        owner: fuser::Owner,
+        reply: ReplyCreate,
+    ) {
+        created(reply)(self.create_node(dir, None, &new_node(FileKind::File, mode, umask, owner)));
+    }
+
+    fn link(&self, _: &Request, ino: INodeNo, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        entry(reply)(self.change(|tree, now| {
+            tree.link(id(ino), id(dir), name.as_bytes(), now)?;
+            self.remembered(tree, id(ino))
+        }));
+    }
+
+    fn unlink(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        empty(reply)(self.change(|tree, now| tree.remove(id(dir), name.as_bytes(), false, now)));
+    }
+
+    fn rmdir(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        empty(reply)(self.change(|tree, now| tree.remove(id(dir), name.as_bytes(), true, now)));
+    }
+
+    fn rename(
+        &self,
+        _: &Request,
+        dir: INodeNo,
+        from: &OsStr,
+        new_dir: INodeNo,
+        to: &OsStr,
+        flags: RenameFlags,
+        whiteout: Option<fuser::Owner>,
+        reply: ReplyEmpty,
+    ) {
+        let mode = match flags - RenameFlags::RENAME_WHITEOUT {
+            RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
+            RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
+            flags if flags.is_empty() => RenameMode::Replace,
+            _ => return reply.error(Errno::EINVAL),
+        };
+        empty(reply)(self.change(|tree, now| {
+            tree.rename((id(dir), from.as_bytes()), (id(new_dir), to.as_bytes()), mode, now)?;
+            if let Some(owner) = whiteout {
+                tree.create(id(dir), Some(from.as_bytes()), &new_node(FileKind::CharDevice, 0, 0, owner), now)?;
+            }
+            Ok(())
+        }));
+    }
+
+    fn open(&self, _: &Request, _: INodeNo, _: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
+        self.job.state.lock().requests += 1;
+        if self.skips_opens[0] { reply.error(Errno::ENOSYS) } else { reply.opened(NO_HANDLE, OPEN_FLAGS) }
+    }
+
+    fn opendir(&self, _: &Request, _: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        self.job.state.lock().requests += 1;
+        let flags = FopenFlags::FOPEN_KEEP_CACHE | FopenFlags::FOPEN_CACHE_DIR;
+        if self.skips_opens[1] { reply.error(Errno::ENOSYS) } else { reply.opened(NO_HANDLE, flags) }
+    }
+
+    fn read(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        size: u32,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyData,
+    ) {
+        let node = id(ino);
+        let range = offset..offset.saturating_add(size.into());
+        let needed = match self.look(|tree| tree.base_read(node, &range)) {
+            Ok(Some(needed)) => needed,
+            Ok(None) => return data(reply)(complete_read(&self.job, node, &range, Bytes::new())),
+            Err(errno) => return reply.error(errno),
+        };
+        if let Some(base) = self.job.contents.read_at_once(&needed) {
+            return data(reply)(complete_read(&self.job, node, &range, base));
+        }
+        let job = Arc::clone(&self.job);
+        let reading = async move {
+            let path = job.state.lock().tree.base_path(node).map_err(errno)?;
+            let note_fetch = || job.state.lock().tree.note_fetch(node).unwrap_or(false);
+            let base = job
+                .contents
+                .read(&BaseFile { path: &path, note_fetch: &note_fetch }, &needed)
+                .await
+                .ok_or(Errno::EIO)?;
+            complete_read(&job, node, &range, base)
+        };
+        pando_rpc::spawn_on(&self.runtime, async move { data(reply)(reading.await) });
+    }
+
+    fn write(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        data: &[u8],
+        kind: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        reply: ReplyWrite,
+    ) {
+        let written = if kind.contains(WriteFlags::FUSE_WRITE_CACHE) {
+            let outcome = self.change(|tree, now| tree.write_back(id(ino), offset, data, now));
+            if let Err(errno) = outcome {
+                self.job.state.lock().lost_write = Some(pando_proto::Errno(errno.code()));
+            }
+            outcome.map(|()| data.len())
+        } else {
+            let clears_setuid = kind.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
+            self.change(|tree, now| tree.write(id(ino), offset, data, clears_setuid, now))
+        };
+        answer!(reply, |bytes| reply.written(bytes as u32))(written);
+    }
+
+    fn fallocate(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _: FileHandle,
+        offset: u64,
+        length: u64,
+        mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        let flags = FallocateFlags::from_bits_retain(mode.cast_unsigned());
+        let zeroing = FallocateFlags::PUNCH_HOLE | FallocateFlags::ZERO_RANGE;
+        if !(zeroing | FallocateFlags::KEEP_SIZE).contains(flags) {
+            return reply.error(Errno::EOPNOTSUPP);
+        }
+        let range = offset..offset.saturating_add(length);
+        let extends = !flags.contains(FallocateFlags::KEEP_SIZE);
+        empty(reply)(self.change(|tree, now| tree.allocate(id(ino), range, flags.intersects(zeroing), extends, now)));
+    }
+
+    fn lseek(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
+        let seek = move |tree: &Tree| tree.seek(id(ino), offset.cast_unsigned(), whence == libc::SEEK_DATA);
+        let answer = answer!(reply, |found| reply.offset(u64::cast_signed(found)));
+        let without_holes = self.look(|tree| {
+            let (found, size) = (seek(tree), tree.attributes(id(ino))?.0.size);
+            Ok((found == Ok(if whence == libc::SEEK_DATA { offset.cast_unsigned() } else { size })).then_some(found))
+        });
+        if let Ok(Some(found)) = without_holes {
+            return answer(found.map_err(errno));
+        }
+        // A mapping may have filled the hole. The kernel writes such pages when it drops them, and waits for this thread.
+        let (job, kernel) = (Arc::clone(&self.job), Arc::clone(&self.kernel));
+        self.runtime.spawn_blocking(move || {
+            let _ = kernel.wait().inval_inode(ino, offset, 0);
+            answer(seek(&job.state.lock().tree).map_err(errno));
+        });
+    }
+
+    fn ioctl(
+        &self,
+        _: &Request,
+        _: INodeNo,
+        _: FileHandle,
+        _: IoctlFlags,
+        _: u32,
+        _: &[u8],
+        _: u32,
+        reply: ReplyIoctl,
+    ) {
+        self.job.state.lock().requests += 1;
+        reply.error(Errno::ENOTTY);
+    }
+
+    fn readdir(&self, _: &Request, dir: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
+        let listed = self.look(|tree| {
+            for entry in tree.list(id(dir), offset)? {
+                let kind = tree.attributes(entry.node).map_or(FileKind::Directory, |(found, _)| found.kind);
+                if reply.add(INodeNo(entry.node.0), entry.position, file_type(kind), OsStr::from_bytes(entry.name)) {
+                    break;
+                }
+            }
+            Ok(())
+        });
+        answer!(reply, |()| reply.ok())(listed);
+    }
+
+    fn readdirplus(&self, _: &Request, dir: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectoryPlus) {
+        let listed = self.look(|tree| {
+            let mut shown = Vec::new();
+            for entry in tree.list(id(dir), offset)? {
+                // The kernel ignores the attributes of `.` and `..`, and takes no reference to them.
+                let is_dot = matches!(entry.name, b"." | b"..");
+                let found = attributes::of(tree, if is_dot { id(dir) } else { entry.node }, self.hides_top)?;
+                let name = OsStr::from_bytes(entry.name);
+                let ino = INodeNo(entry.node.0);
+                if reply.add(ino, entry.position, name, &FOR_EVER, &FileAttr { ino, ..found }, GENERATION) {
+                    break;
+                }
+                if !is_dot {
+                    shown.push(entry.node);
+                }
+            }
+            for node in shown {
+                tree.remember(node);
+            }
+            Ok(())
+        });
+        answer!(reply, |()| reply.ok())(listed);
+    }
+
+    fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
+        let Ok(disk) = rustix::fs::fstatvfs(&*self.job.spill) else { return reply.error(Errno::EIO) };
+        let unit = disk.f_frsize as u32;
+        // The job's inodes take none of the disk's.
+        let free_inodes = u32::MAX.into();
+        let inodes = free_inodes + self.look(|tree| Ok(tree.node_count() as u64)).unwrap_or(0);
+        reply.statfs(
+            disk.f_blocks,
+            disk.f_bfree,
+            disk.f_bavail,
+            inodes,
+            free_inodes,
+            unit,
+            MAX_NAME_BYTES as u32,
+            unit,
+        );
+    }
+
+    fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let name = name.as_bytes();
+        let found = self.look(|tree| Ok(tree.xattrs(id(ino))?.iter().find(|it| it.name == name).cloned()));
+        let value = self.check_supported(name).and(found).and_then(|found| found.ok_or(Errno::ENODATA));
+        xattr(reply, size)(value.map(|found| found.value));
+    }
+
+    fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let is_shown = |name: &&Bytes| {
+            self.check_supported(name).is_ok() && (request.uid() == Some(0) || !name.starts_with(b"trusted."))
+        };
+        xattr(reply, size)(self.look(|tree| {
+            let names = tree.xattrs(id(ino))?.iter().map(|xattr| &xattr.name).filter(is_shown);
+            Ok(names.flat_map(|name| name.iter().copied().chain([0])).collect())
+        }));
+    }
+
+    fn setxattr(
+        &self,
+        request: &Request,
+        ino: INodeNo,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+        _: u32,
+        reply: ReplyEmpty,
+    ) {
+        let mode = match XattrFlags::from_bits_retain(flags.cast_unsigned()) {
+            flags if flags.is_empty() => XattrMode::Set,
+            XattrFlags::CREATE => XattrMode::Create,
+            XattrFlags::REPLACE => XattrMode::Replace,
+            _ => return reply.error(Errno::EINVAL),
+        };
+        let change = XattrChange { name: name.as_bytes(), value: Some(value), mode, clears_setgid: false };
+        empty(reply)(self.change_xattr(request, ino, change));
+    }
+
+    fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let change = XattrChange { name: name.as_bytes(), value: None, mode: XattrMode::Set, clears_setgid: false };
+        empty(reply)(self.change_xattr(request, ino, change));
+    }
+}

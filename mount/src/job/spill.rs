@@ -1,0 +1,60 @@
+//! [`SpillFile`]: the local file without a name that takes the written bytes beyond the limit of memory.
+
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use pando_job_tree::Disk;
+use pando_proto::Errno;
+use rustix::fs::{FallocateFlags, fallocate};
+
+use crate::MountError;
+
+/// The places after `cache_dir` and `$TMPDIR`. The first one is rarely in memory.
+const USUAL_DIRS: [&str; 2] = ["/var/tmp", "/tmp"];
+
+pub struct SpillFile(Arc<File>);
+
+impl SpillFile {
+    pub fn create(cache_dir: Option<&Path>) -> Result<Self, MountError> {
+        let temporary = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|dir| dir.is_absolute());
+        let named = cache_dir.map(Path::to_owned).or(temporary);
+        let created = match &named {
+            Some(dir) => tempfile::tempfile_in(dir),
+            None => tempfile::tempfile_in(USUAL_DIRS[0]).or_else(|_| tempfile::tempfile_in(USUAL_DIRS[1])),
+        };
+        let dir = named.unwrap_or_else(|| USUAL_DIRS[1].into());
+        created.map(|file| Self(Arc::new(file))).map_err(|error| MountError::NoLocalRoom(dir, error))
+    }
+
+    pub fn file(&self) -> Arc<File> {
+        Arc::clone(&self.0)
+    }
+}
+
+fn errno(error: &io::Error) -> Errno {
+    match error.kind() {
+        // The job's own file is not too large if this one is.
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => Errno::ENOSPC,
+        _ => Errno::EIO,
+    }
+}
+
+impl Disk for SpillFile {
+    fn write_at(&mut self, offset: u64, data: &[u8]) -> Result<(), Errno> {
+        self.0.write_all_at(data, offset).map_err(|error| errno(&error))
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), Errno> {
+        self.0.read_exact_at(buffer, offset).map_err(|error| errno(&error))
+    }
+
+    fn discard(&mut self, range: Range<u64>) {
+        // Without a hole, the next block still takes this place.
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let _ = fallocate(&*self.0, flags, range.start, range.end - range.start);
+    }
+}
