@@ -7,6 +7,7 @@ mod daemon;
 pub(crate) mod files;
 pub(crate) mod find;
 mod fsck;
+mod job;
 pub(crate) mod mirror;
 pub(crate) mod mount;
 mod pool;
@@ -38,6 +39,7 @@ pub use files::{
 };
 pub use find::{Comparison, FileType, FindArgs, with_long_flags};
 pub use fsck::FsckArgs;
+pub use job::{CloseArgs, OpenArgs, RunArgs, TreeArgs, WorkspaceCommand};
 pub use mirror::{MirrorArgs, MirrorCommand};
 pub use mount::{MountArgs, UmountArgs, UpdateMountArgs, WarmArgs, as_mount_options};
 pub use pool::{PoolCommand, PoolName};
@@ -45,7 +47,7 @@ pub use quota::{Limits as QuotaLimits, QuotaCommand};
 pub use scrub::ScrubCommand;
 pub use security::{AuthorityArgs, RightArgs, SecureCommand, UserCommand};
 pub use setting::{InlineCommand, SettingCommand};
-pub use snapshot::{BackupArgs, CloneArgs, ConfigCommand, DiffArgs, RunArgs, SnapshotCommand};
+pub use snapshot::{BackupArgs, CloneArgs, ConfigCommand, DiffArgs, SnapshotCommand};
 pub use subtree::{BalancerCommand, SubtreeArgs, SubtreeCommand, SubtreeName};
 pub use time::warn_of_capital_m;
 pub use trash::{RestoreArgs, TrashCommand};
@@ -175,11 +177,14 @@ pub enum Command {
     ///
     /// The clone shares unchanged files with its source.
     Clone(CloneArgs),
-    /// Run a program in a private, temporary clone of a tree.
+    /// Run a program in a private, temporary copy of a tree.
     ///
-    /// The clone is deleted when the program exits. The exit code is the program's, 125 if this command fails, or 126
+    /// The copy is deleted when the program exits. The exit code is the program's, 125 if this command fails, or 126
     /// or 127 if the program cannot start.
     Run(RunArgs),
+    /// Mount a private copy of a tree for the steps of a CI job.
+    #[command(subcommand)]
+    Workspace(WorkspaceCommand),
     /// Run a backup program in a temporary snapshot of a directory.
     ///
     /// The snapshot is deleted when the program exits, and the exit code is the program's. $PANDO_BACKUP_CONFIG names a

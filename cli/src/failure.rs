@@ -14,9 +14,9 @@ use crate::{mount_paths, output};
 /// True if errors are printed as JSON. Global, because standard error belongs to the whole process.
 static JSON: AtomicBool = AtomicBool::new(false);
 
-/// Makes this process print all errors as JSON.
-pub fn print_as_json() {
-    JSON.store(true, Ordering::Relaxed);
+/// Makes this process print all errors as JSON, or as text.
+pub fn print_as_json(is_json: bool) {
+    JSON.store(is_json, Ordering::Relaxed);
 }
 
 /// Exit code if the cluster cannot be reached.

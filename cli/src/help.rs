@@ -9,7 +9,7 @@ use crate::args::Args;
 
 /// The headings of `pando --help` with their commands, the everyday ones first.
 const GROUPS: &[(&str, &str)] = &[
-    ("Everyday commands", "up mount umount status health df run"),
+    ("Everyday commands", "up mount umount status health df run workspace"),
     ("Files, without a mount", "ls cat put get cp mv rm mkdir ln stat find du chmod chown xattr"),
     ("Snapshots, backups and quotas", "snapshot diff clone trash backup mirror quota"),
     ("Mounts and gateways", "update-mount warm bench s3 csi"),
@@ -52,6 +52,9 @@ pando snapshot schedule /projects --every 1h --keep 7d
 pando snapshot rollback /projects before-upgrade
 pando diff /projects before-upgrade
 pando clone /projects/web /scratch/web --keep 2h
+pando workspace open /ci/topic --fallback /ci/main --at /src
+pando workspace exec /src -- make test
+pando workspace close /src --promote --skip-if-changed
 pando trash on /home --keep 7d
 pando trash ls /home/dev
 pando trash restore /home/dev/src

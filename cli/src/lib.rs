@@ -97,9 +97,7 @@ pub fn main() -> ExitCode {
         verbs::mount::outlive_file_size_limit();
     }
     log_to_stderr(&command, verbose);
-    if args.json {
-        failure::print_as_json();
-    }
+    failure::print_as_json(args.json);
     let outcome = match command {
         Command::Completion { shell } => {
             // The generator panics if a write fails, so it writes to memory.
@@ -121,6 +119,9 @@ pub fn main() -> ExitCode {
         // This command changes its namespaces, which only a process with one thread can.
         Command::Run(job) => {
             return verbs::run::run(mount_paths::check(&line).and_then(|()| Session::new(&args)), &job);
+        }
+        Command::Workspace(command) => {
+            return verbs::workspace::run(mount_paths::check(&line).and_then(|()| Session::new(&args)), command);
         }
         other => {
             args::warn_of_capital_m(&line);
@@ -160,6 +161,7 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Up(_)
         | Command::Daemon(_)
         | Command::Run(_)
+        | Command::Workspace(_)
         | Command::Secure(_)
         | Command::Completion { .. }
         | Command::Man { .. } => {
@@ -232,7 +234,9 @@ fn log_to_stderr(command: &Command, verbose: bool) {
             "warn,pando::audit=info,fuser=error,slatedb=error,slatedb::dispatcher=off"
         }
         // The end of a backup or a job may close the mount before the answer to a read-ahead.
-        (Command::Backup(_) | Command::Run(_), false) => "warn,fuser=error,fuser::reply=off",
+        (Command::Backup(_) | Command::Run(_) | Command::Workspace(_), false) => {
+            "warn,fuser=error,fuser::reply=off,fuser::mnt=off"
+        }
         (Command::Mirror(_), false) => "error,pando_mirror=warn",
         (Command::S3(_), false) => "warn",
         (Command::Csi(_), false) => "warn,pando_csi=info",

@@ -52,7 +52,7 @@ impl<'a> Verb<'a> {
         match (self.names.first().copied(), id) {
             (_, "credential" | "to_credential" | "http_cert")
             | (Some("put" | "get"), "local")
-            | (Some("backup" | "run"), "at")
+            | (Some("backup" | "run" | "workspace"), "at")
             | (Some("user"), "dir") => true,
             // The target of a symlink is only a text.
             (Some("ln"), "target") => self.has_flag("symbolic"),

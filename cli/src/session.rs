@@ -87,7 +87,16 @@ impl Session {
 
     /// Begins a client session that `pando session ls` shows with the name of a program.
     pub(crate) async fn client_of(&self, program: &str) -> Result<Client, Failure> {
-        let builder = self.builder()?.description(format!("{program}, pid {}", std::process::id()));
+        self.client_with(program, |builder| builder).await
+    }
+
+    /// Does as [`client_of`](Self::client_of), with further settings.
+    pub(crate) async fn client_with(
+        &self,
+        program: &str,
+        settings: impl FnOnce(ClientBuilder) -> ClientBuilder,
+    ) -> Result<Client, Failure> {
+        let builder = settings(self.builder()?).description(format!("{program}, pid {}", std::process::id()));
         builder.connect().await.map_err(|error| self.unreachable(error.into()))
     }
 

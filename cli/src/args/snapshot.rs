@@ -1,4 +1,4 @@
-//! Arguments of `pando snapshot`, `diff`, `clone`, `run`, `backup` and `config`.
+//! Arguments of `pando snapshot`, `diff`, `clone`, `backup` and `config`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -8,8 +8,8 @@ use clap::{Args, Subcommand};
 use pando_grammar::duration::{self, DAY, SECOND};
 
 /// The longest time in a schedule.
-const MAX_TIME: Duration = Duration::from_secs(3650 * 24 * 3600);
-const HOUR: Duration = Duration::from_secs(3600);
+pub(super) const MAX_TIME: Duration = Duration::from_secs(3650 * 24 * 3600);
+pub(super) const HOUR: Duration = Duration::from_secs(3600);
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum SnapshotCommand {
@@ -136,33 +136,6 @@ pub struct Keep(pub Option<Duration>);
 fn parse_keep(text: &str) -> Result<Keep, String> {
     let time = (text != "forever").then(|| duration::within(HOUR, SECOND..=MAX_TIME)(text));
     time.transpose().map(Keep)
-}
-
-#[derive(Args, Clone, Debug)]
-pub struct RunArgs {
-    /// The directory to clone: one that you own, or one in a snapshot (`DIR/.snapshots/NAME`).
-    pub base: PathBuf,
-    /// The local directory where the program sees its clone. Use the path at which the base was built.
-    #[arg(long, value_name = "DIR")]
-    pub at: PathBuf,
-    /// The cluster directory in which to create the clone [default: the base's parent].
-    #[arg(long = "in", value_name = "DIR")]
-    pub parent: Option<PathBuf>,
-    /// Keep the clone this long if the program fails or this command is killed. Default unit: hours.
-    #[arg(long, value_name = "TIME", value_parser = duration::within(HOUR, SECOND..=MAX_TIME))]
-    pub keep_on_failure: Option<Duration>,
-    /// Replace the base with the clone if the program succeeds. Fails if the base has changed meanwhile.
-    #[arg(long)]
-    pub promote: bool,
-    /// Kill the program if the cluster does not answer for this long. Default unit: seconds.
-    #[arg(long, value_name = "TIME", default_value = "5min", value_parser = duration::within(SECOND, SECOND..=MAX_TIME))]
-    pub max_outage: Duration,
-    /// Comma-separated mount options: see `pando mount --help`.
-    #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
-    pub options: Vec<String>,
-    /// The program and its arguments. It starts in the --at directory.
-    #[arg(last = true, required = true, value_name = "COMMAND")]
-    pub command: Vec<OsString>,
 }
 
 #[derive(Args, Clone, Debug)]

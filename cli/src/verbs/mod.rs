@@ -53,6 +53,7 @@ pub mod umount;
 pub mod up;
 pub mod user;
 pub mod warm;
+pub mod workspace;
 pub mod xattr;
 
 use std::path::{Path, PathBuf};

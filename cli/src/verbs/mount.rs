@@ -216,7 +216,7 @@ pub async fn start(mons: &str, source: &Path, dir: &Path, options: &MountOptions
     Mount::start(mons, source, dir, options).await.map_err(|error| start_failure(error, source))
 }
 
-fn start_failure(error: MountError, source: &Path) -> Failure {
+pub fn start_failure(error: MountError, source: &Path) -> Failure {
     match error {
         MountError::Cluster(error) => Failure::from(error).at(source),
         MountError::Metrics(cause) => Failure::Local(as_mount_options(&cause)),

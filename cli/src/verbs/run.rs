@@ -2,8 +2,12 @@
 //!
 //! The process that the user starts is the `front`. It starts a `server`, which makes the `workspace` and serves the mount. The
 //! clone follows the session of the server (R128), so it also ends if both are killed. See [`pando_launcher`].
+//!
+//! A `local` job has no clone while it runs. It reads a snapshot of its `base` (R160).
 
+mod base;
 mod front;
+pub(crate) mod local;
 pub(crate) mod place;
 mod server;
 mod workspace;
@@ -13,18 +17,23 @@ use std::process::ExitCode;
 
 use pando_launcher::server::SERVER_VARIABLE;
 
-use crate::args::RunArgs;
+use crate::args::{RunArgs, TreeArgs};
 use crate::failure::Failure;
 use crate::output::text_of;
 use crate::session::Session;
 
 /// The exit code for a failure of this command, as env(1) has it.
-const OWN_FAILURE: u8 = 125;
+pub(crate) const OWN_FAILURE: u8 = 125;
+/// Has the base or the fallback that a job has started from.
+pub(crate) const BASE_VARIABLE: &str = "PANDO_BASE";
 
 pub fn run(session: Result<Session, Failure>, args: &RunArgs) -> ExitCode {
     let is_server = std::env::var_os(SERVER_VARIABLE).is_some();
     let outcome = session.and_then(|session| {
-        let at = mount_point(&session, args)?;
+        if !args.local && !args.tree.fallbacks.is_empty() {
+            return Err(Failure::Usage("--fallback needs --local: add that flag".to_owned()));
+        }
+        let at = mount_point(&session, &args.tree)?;
         if is_server { server::run(&session, args, &at).map(|()| 0) } else { front::run(args, &at) }
     });
     let code = outcome.unwrap_or_else(|failure| {
@@ -38,7 +47,7 @@ pub fn run(session: Result<Session, Failure>, args: &RunArgs) -> ExitCode {
 }
 
 /// Returns the absolute path of `--at`, if it can be used.
-fn mount_point(session: &Session, args: &RunArgs) -> Result<PathBuf, Failure> {
+pub(crate) fn mount_point(session: &Session, args: &TreeArgs) -> Result<PathBuf, Failure> {
     let refusal = |text: String| Failure::Local(format!("--at {}: {text}", text_of(&args.at)));
     let at =
         args.at.canonicalize().map_err(|error| refusal(format!("{error}: create this local directory with mkdir")))?;

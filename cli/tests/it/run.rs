@@ -10,7 +10,7 @@ fn the_clone_lies_outside_of_its_base() {
     let place = |words: &[&str]| {
         let line = Args::parse_from([&["pando", "run", "--at", "/src"], words, &["--", "true"]].concat());
         let Some(Command::Run(args)) = line.command else { panic!("no job") };
-        Place::of(&args, 7).map(|place| text_of(&place.parent.join(place.name(0)))).unwrap_or_default()
+        Place::of(&args.tree, 7).map(|place| text_of(&place.parent.join(place.name(0)))).unwrap_or_default()
     };
     assert_eq!(place(&["ci/base/"]), "/ci/base.run-7");
     assert_eq!(place(&["/ci/base/.snapshots/v1/sub"]), "/ci/base.run-7");

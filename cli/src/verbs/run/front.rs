@@ -4,9 +4,9 @@ use std::io;
 use std::path::Path;
 
 use pando_launcher::namespaces::TemporaryDir;
-use pando_launcher::{Addresses, Job, Server, git_settings};
+use pando_launcher::{Addresses, Job, Server, git_settings, list_ahead};
 
-use super::OWN_FAILURE;
+use super::{BASE_VARIABLE, OWN_FAILURE};
 use crate::args::RunArgs;
 use crate::failure::Failure;
 
@@ -17,7 +17,8 @@ fn own_failure(error: io::Error) -> Failure {
 /// Returns the exit code.
 pub fn run(args: &RunArgs, at: &Path) -> Result<u8, Failure> {
     let mut server = Server::start().map_err(own_failure)?;
-    let [Some(number), Some(workspace), Some(temporary)] = [(); 3].map(|()| server.read_word()) else {
+    let [Some(number), Some(clone), Some(base), Some(temporary), Some(entries)] = [(); 5].map(|()| server.read_word())
+    else {
         return await_end(server).and(Ok(OWN_FAILURE));
     };
     let job = match Job::enter(&mut server, number.to_string_lossy().parse().unwrap_or(0), at) {
@@ -30,7 +31,9 @@ pub fn run(args: &RunArgs, at: &Path) -> Result<u8, Failure> {
         Err(error) => return await_end(server).and(Err(Failure::local(&temporary, &error))),
     };
     let mut variables = std::mem::take(&mut addresses.variables);
-    variables.extend([("PWD".into(), Some(at.into())), ("PANDO_WORKSPACE".into(), Some(workspace))]);
+    variables.extend([("PWD".into(), Some(at.into())), (BASE_VARIABLE.into(), Some(base))]);
+    variables.push(("PANDO_WORKSPACE".into(), (!clone.is_empty()).then_some(clone)));
+    list_ahead(at, entries.to_string_lossy().parse().unwrap_or(0));
     if args.promote {
         variables.extend(git_settings());
     }

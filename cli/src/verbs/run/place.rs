@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use pando_client::{Client, Errno, Metadata};
 use pando_proto::snapshots::DIRECTORY;
 
-use crate::args::RunArgs;
+use crate::args::TreeArgs;
 use crate::failure::Failure;
 
 /// The bytes of the base's name that the name of the clone has.
@@ -29,6 +29,11 @@ fn numbered(name: &[u8], number: u32) -> OsString {
     OsString::from_vec([name, suffix.as_bytes()].concat())
 }
 
+/// Returns the absolute path of a base, or of the directory that has its snapshot.
+pub fn living_dir(base: &Path) -> PathBuf {
+    Path::new("/").join(base).components().take_while(|part| part.as_os_str() != DIRECTORY).collect()
+}
+
 /// See the [module](self).
 #[derive(Debug)]
 pub struct Place {
@@ -43,9 +48,9 @@ pub struct Place {
 
 impl Place {
     /// Returns the place beside the base, beside the directory that has the snapshot, or in the directory of `--in`.
-    pub fn of(args: &RunArgs, session: u64) -> Result<Self, Failure> {
+    pub fn of(args: &TreeArgs, session: u64) -> Result<Self, Failure> {
         let base = Path::new("/").join(&args.base);
-        let living: PathBuf = base.components().take_while(|part| part.as_os_str() != DIRECTORY).collect();
+        let living = living_dir(&base);
         let parent = args.parent.as_deref().map(|dir| Path::new("/").join(dir));
         let parent = parent.or(living.file_name().and(living.parent()).map(Path::to_owned));
         let Some(parent) = parent.filter(|parent| living != base || !parent.starts_with(&base)) else {
@@ -55,6 +60,12 @@ impl Place {
         let name = living.file_name().map_or(&b"root"[..], |name| name.as_bytes());
         let name = [&name[..name.len().min(MAX_NAME_PART)], format!(".run-{session}").as_bytes()].concat();
         Ok(Self { base, living, parent, name, has_rights: false })
+    }
+
+    /// Returns the same place for the clone of another base, such as a fallback.
+    #[must_use]
+    pub fn for_source(self, base: &Path) -> Self {
+        Self { base: Path::new("/").join(base), living: living_dir(base), ..self }
     }
 
     /// Returns the name of the clone for 0, and others for higher numbers.

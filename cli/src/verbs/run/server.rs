@@ -1,4 +1,4 @@
-//! The process that makes the clone of a job, and serves its mount.
+//! The process that gets the tree of a job, and serves its mount.
 
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
@@ -7,19 +7,20 @@ use std::time::Duration;
 
 use pando_client::{Client, CloneEnd, Errno};
 use pando_cluster_map::Feature;
+use pando_fuse::job::Audience;
 use pando_fuse::{Mount, MountOptions};
-use pando_grammar::duration;
 use pando_launcher::namespaces::{self, Users};
 use pando_launcher::server::{CHANGES, STARTED, SUCCEEDED};
 use pando_launcher::{JobProcesses, MountNamespace};
 use rustix::process::{getegid, geteuid};
 use tokio::sync::mpsc;
 
-use super::workspace::{self, Workspace};
-use crate::args::{MountArgs, RunArgs};
+use super::local::{self, Finish, LocalJob, Start};
+use super::workspace::{self, UNPROMOTED_TIME, Workspace, lost};
+use crate::args::{RunArgs, TreeArgs};
 use crate::failure::Failure;
 use crate::interrupts::Interrupts;
-use crate::output::{nanos, object_with, text_of, time_text};
+use crate::output::text_of;
 use crate::session::Session;
 use crate::verbs::mount;
 
@@ -32,8 +33,6 @@ const SLOW_TIME: Duration = Duration::from_secs(30);
 const CACHE_OPTION: &str = "cache_bytes=512M";
 /// The longest time for which a finished job waits to learn whether its base has hard links.
 const LINK_COUNT_WAIT: Duration = Duration::from_secs(5);
-/// The time for which a result stays that could not be promoted, unless `--keep-on-failure` names one.
-const UNPROMOTED_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The way in which a job has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,11 +43,7 @@ enum Ending {
 }
 
 pub fn run(session: &Session, args: &RunArgs, at: &Path) -> Result<(), Failure> {
-    if let Some(option) = args.options.iter().find(|option| option.trim().starts_with("subdir=")) {
-        return Err(Failure::Usage(format!("a job has no option `{option}`: name that directory as the base")));
-    }
-    let mut options =
-        MountArgs::parse_options([&[CACHE_OPTION.to_owned()], &args.options[..]].concat()).map_err(Failure::Usage)?;
+    let mut options = if args.local { local::options(&args.tree)? } else { args.tree.mount_options(CACHE_OPTION)? };
     options.credential = options.credential.or_else(|| session.credential.clone());
     options.slow_time = Some(SLOW_TIME);
     options.is_private = true;
@@ -67,7 +62,8 @@ pub fn run(session: &Session, args: &RunArgs, at: &Path) -> Result<(), Failure> 
     crate::run(async {
         // A CI system may signal all processes of a job. The program needs its files until it has ended.
         let _ignored = Interrupts::watch()?;
-        session.with_client(serve, Job { args, at, users, options, processes, temporary: temporary.path() }).await
+        let job = Job { args, at, users, options, processes, temporary: temporary.path() };
+        if args.local { serve_locally(session, job).await } else { session.with_client(serve, job).await }
     })
 }
 
@@ -91,6 +87,42 @@ struct Job<'a> {
     temporary: &'a Path,
 }
 
+/// Serves a job that keeps its changes on this machine.
+async fn serve_locally(session: &Session, job: Job<'_>) -> Result<(), Failure> {
+    let args = job.args;
+    let start = Start { args: &args.tree, at: job.at, users: job.users, options: &job.options, command: &args.command };
+    let local = while_front_lives(&job, LocalJob::start(session, start, args.promote)).await?;
+    let serving = async {
+        let mut mount = local.mount(job.at, Audience::All, &job.options).await?;
+        let shown = Shown { clone: Path::new(""), base: local.base(), entries: local.tree.counts().entries };
+        let failure = tokio::select! {
+            ending = follow_front(&job, shown, || local.tree.change_count()) => return Ok(ending),
+            error = local.tree.await_failure() => lost(&args.tree, error),
+            () = mount.ended() => Failure::Local("the mount of the job has stopped: somebody has unmounted it".into()),
+        };
+        kill_processes(job.processes.clone()).await;
+        Err(failure)
+    };
+    let outcome = match serving.await {
+        Ok(Ending::NotStarted) => Ok(()),
+        Ok(ending) => {
+            let has_succeeded = ending == Ending::Succeeded;
+            let result = Finish {
+                has_succeeded,
+                promotes: has_succeeded && args.promote,
+                skips_if_changed: args.skip_if_changed,
+                kept_for: if has_succeeded && !args.promote { None } else { args.keep_on_failure },
+                is_json: session.json,
+            };
+            // A tree is also kept if the front was killed.
+            let finishing = local.finish(&result);
+            if has_succeeded { while_front_lives(&job, finishing).await } else { finishing.await }
+        }
+        Err(failure) => Err(failure),
+    };
+    local.close(outcome).await
+}
+
 async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(), Failure> {
     let Workspace { path, source, top, has_one_owner, since } =
         while_front_lives(&job, workspace::make(session, client, job.args, job.users)).await?;
@@ -103,14 +135,14 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
             ids.0.extend((local != owner).then_some((local, owner)));
         }
     }
-    let patient = client.with_deadline(job.args.max_outage);
+    let patient = client.with_deadline(job.args.tree.max_outage);
     let mut links = pando_rpc::spawn(warn_of_links(client.clone(), source));
     let (ending, served) = match mount::start(&session.mons(), &path, job.at, &job.options).await {
         Ok(mut mount) => {
             let changes = mount.change_counter();
             let ending = tokio::select! {
-                ending = follow_front(&job, &path, changes) => ending,
-                failure = watch(&patient, job.args, (&path, top.ino()), &mut mount) => {
+                ending = follow_front(&job, Shown { clone: &path, base: &job.args.tree.base, entries: 0 }, changes) => ending,
+                failure = watch(&patient, &job.args.tree, (&path, top.ino()), &mut mount) => {
                     kill_processes(job.processes.clone()).await;
                     return Err(failure);
                 }
@@ -129,34 +161,29 @@ async fn serve(session: &Session, client: &Client, mut job: Job<'_>) -> Result<(
     let mut kept_for = job.args.keep_on_failure.filter(|_| ending == Ending::Failed);
     let mut outcome = served;
     let released = async {
-        look(&patient, job.args, (&path, top.ino())).await?;
+        look(&patient, &job.args.tree, (&path, top.ino())).await?;
         if let Some(since) = since
             && ending == Ending::Succeeded
         {
             if outcome.is_ok() {
-                outcome = while_front_lives(&job, workspace::promote(&patient, job.args, &path, &since)).await;
+                let promoted =
+                    while_front_lives(&job, workspace::promote(&patient, &job.args.tree, &path, &since)).await;
+                outcome = promoted.map(|promoted| workspace::warn_of_links(promoted.split_links, "in the new base"));
+            }
+            if workspace::accepts_lost_race(&outcome, job.args.skip_if_changed, &job.args.tree.base) {
+                outcome = Ok(());
             }
             kept_for = outcome.is_err().then(|| job.args.keep_on_failure.unwrap_or(UNPROMOTED_TIME));
         }
         match patient.release_clone(&path, kept_for.unwrap_or_default()).await {
             // The program has given the clone to another user. The session lives, so nothing was removed.
             Err(error) if error.errno() == Errno::EPERM => Ok(CloneEnd::Never),
-            released => released.map_err(|error| lost(job.args, error)),
+            released => released.map_err(|error| lost(&job.args.tree, error)),
         }
     };
     let released = released.await;
-    if let (Ok(CloneEnd::At(time)), Some(_)) = (&released, kept_for) {
-        let time = *time;
-        if session.json {
-            let kept = object_with(&path, [("ends_ns", nanos(time).into())]);
-            pando_rpc::complain!("{}", serde_json::Value::Object(kept));
-        } else {
-            pando_rpc::complain!(
-                "pando: the tree of the job stays at {} until {}",
-                text_of(&path),
-                time_text(nanos(time))
-            );
-        }
+    if let (Ok(end), Some(_)) = (&released, kept_for) {
+        workspace::print_kept(session.json, &path, end);
     }
     outcome.and(released.map(drop))
 }
@@ -179,7 +206,7 @@ async fn while_front_lives<T>(job: &Job<'_>, work: impl Future<Output = Result<T
 async fn leave(mount: Mount, job: &Job<'_>, ending: Ending, call_limit: Duration) -> Result<(), Failure> {
     let is_kept = ending == Ending::Failed && job.args.keep_on_failure.is_some();
     let is_promoted = ending == Ending::Succeeded && job.args.promote;
-    let patience = if is_kept || is_promoted { job.args.max_outage } else { call_limit };
+    let patience = if is_kept || is_promoted { job.args.tree.max_outage } else { call_limit };
     match tokio::time::timeout(patience, mount.leave()).await {
         Ok(left) => left.map_err(|error| Failure::local(job.at, &error)),
         Err(_) if is_promoted => Err(Failure::Local(
@@ -193,18 +220,8 @@ async fn leave(mount: Mount, job: &Job<'_>, ending: Ending, call_limit: Duration
     }
 }
 
-/// Returns the failure of a job whose clone cannot be reached.
-fn lost(args: &RunArgs, error: pando_client::Error) -> Failure {
-    Failure::Local(if error.is_retryable() {
-        let time = duration::show(args.max_outage);
-        format!("the cluster has not answered for {time} (--max-outage): run the job again when `pando status` works")
-    } else {
-        format!("the job has lost its tree: {error}: run the job again")
-    })
-}
-
 /// Checks that the clone is in its place.
-async fn look(client: &Client, args: &RunArgs, (path, ino): (&Path, u64)) -> Result<(), Failure> {
+async fn look(client: &Client, args: &TreeArgs, (path, ino): (&Path, u64)) -> Result<(), Failure> {
     match client.symlink_metadata(path).await.map_err(|error| lost(args, error))? {
         found if found.ino() == ino => Ok(()),
         _ => Err(Failure::Local(format!("somebody has replaced {}: run the job again", text_of(path)))),
@@ -212,7 +229,7 @@ async fn look(client: &Client, args: &RunArgs, (path, ino): (&Path, u64)) -> Res
 }
 
 /// Returns when the job cannot go on.
-async fn watch(client: &Client, args: &RunArgs, clone: (&Path, u64), mount: &mut Mount) -> Failure {
+async fn watch(client: &Client, args: &TreeArgs, clone: (&Path, u64), mount: &mut Mount) -> Failure {
     let looking = async {
         loop {
             let _ = tokio::time::timeout(LOOK_INTERVAL.min(args.max_outage), client.ended()).await;
@@ -232,7 +249,7 @@ async fn watch(client: &Client, args: &RunArgs, clone: (&Path, u64), mount: &mut
 
 /// Says that the hard links of the source are separate files in the job, as soon as the index of the source shows some.
 async fn warn_of_links(client: Client, source: std::path::PathBuf) {
-    if let Ok(count @ 1..) = client.count_hard_links(source).await {
+    if let Ok(count) = client.count_hard_links(source).await {
         workspace::warn_of_links(count, "in this job");
     }
 }
@@ -249,11 +266,22 @@ fn send_words(words: &[&[u8]]) -> io::Result<()> {
     io::stdout().flush()
 }
 
+/// The facts about the tree that the front needs.
+struct Shown<'a> {
+    /// The clone in the cluster. It is empty for a job that has none.
+    clone: &'a Path,
+    /// The base or the fallback that the job has started from.
+    base: &'a Path,
+    /// The entries that the mount can list without the cluster.
+    entries: u64,
+}
+
 /// Tells the front that the tree is there, and answers it until the job has ended.
-async fn follow_front(job: &Job<'_>, clone: &Path, changes: impl Fn() -> u64) -> Ending {
-    let [clone, temporary] = [clone, job.temporary].map(|path| path.as_os_str().as_bytes());
+async fn follow_front(job: &Job<'_>, shown: Shown<'_>, changes: impl Fn() -> u64) -> Ending {
+    let [clone, base, temporary] = [shown.clone, shown.base, job.temporary].map(|path| path.as_os_str().as_bytes());
+    let entries = shown.entries.to_string();
     if pando_rpc::procfs::own_number()
-        .and_then(|id| send_words(&[id.to_string().as_bytes(), clone, temporary]))
+        .and_then(|id| send_words(&[id.to_string().as_bytes(), clone, base, temporary, entries.as_bytes()]))
         .is_err()
     {
         return Ending::NotStarted;

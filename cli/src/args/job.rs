@@ -1,0 +1,127 @@
+//! Arguments of `pando run` and `pando workspace`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use pando_fuse::MountOptions;
+use pando_grammar::duration::{self, DAY, SECOND};
+
+use super::MountArgs;
+use super::snapshot::{HOUR, MAX_TIME};
+use crate::failure::Failure;
+
+/// The longest time for which a base may stay unused. A renewal adds a margin, and the cluster allows 10 years.
+const MAX_UNUSED_TIME: Duration = Duration::from_secs(3000 * 24 * 3600);
+
+/// The tree of a job.
+#[derive(Args, Clone, Debug)]
+pub struct TreeArgs {
+    /// The directory to start from, or one in a snapshot (`DIR/.snapshots/NAME`). A promotion replaces only this one.
+    pub base: PathBuf,
+    /// The local directory where the job sees its tree. Use the path at which the base was built.
+    #[arg(long, value_name = "DIR")]
+    pub at: PathBuf,
+    /// Start from this directory if the base does not exist yet. A promotion then creates the base. Can be repeated.
+    #[arg(long = "fallback", value_name = "DIR")]
+    pub fallbacks: Vec<PathBuf>,
+    /// Delete a base that this job creates once no job has used it for this long. Default unit: days.
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = duration::within(DAY, SECOND..=MAX_UNUSED_TIME))]
+    pub expire_base: Duration,
+    /// The cluster directory in which to create the job's clone [default: the base's parent].
+    #[arg(long = "in", value_name = "DIR")]
+    pub parent: Option<PathBuf>,
+    /// Fail the job if it waits this long for the cluster. Default unit: seconds.
+    #[arg(long, value_name = "TIME", default_value = "5min", value_parser = duration::within(SECOND, SECOND..=MAX_TIME))]
+    pub max_outage: Duration,
+    /// Comma-separated mount options: see `pando mount --help`.
+    #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
+    pub options: Vec<String>,
+}
+
+impl TreeArgs {
+    /// Returns the options of the mount. Those of the user come after `default`, and so replace it.
+    pub(crate) fn mount_options(&self, default: &str) -> Result<MountOptions, Failure> {
+        if let Some(option) = self.options.iter().find(|option| option.trim().starts_with("subdir=")) {
+            return Err(Failure::Usage(format!("a job has no option `{option}`: name that directory as the base")));
+        }
+        MountArgs::parse_options([&[default.to_owned()], &self.options[..]].concat()).map_err(Failure::Usage)
+    }
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct RunArgs {
+    #[command(flatten)]
+    pub tree: TreeArgs,
+    /// Keep the job's changes on this machine until they are promoted. That is much faster than a live clone.
+    #[arg(long)]
+    pub local: bool,
+    /// Keep the job's tree in the cluster this long if the program fails or this command is killed. Default unit: hours.
+    #[arg(long, value_name = "TIME", value_parser = duration::within(HOUR, SECOND..=MAX_TIME))]
+    pub keep_on_failure: Option<Duration>,
+    /// Replace the base with the job's tree if the program succeeds. Fails if the base has changed meanwhile.
+    #[arg(long)]
+    pub promote: bool,
+    /// Exit with 0, and discard the job's tree, if the base has changed meanwhile.
+    #[arg(long, requires = "promote")]
+    pub skip_if_changed: bool,
+    /// The program and its arguments. It starts in the --at directory.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    pub command: Vec<OsString>,
+}
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum WorkspaceCommand {
+    /// Mount a private copy of a base for all processes of your user, and for root.
+    ///
+    /// The changes stay on this machine until they are promoted, as with `pando run --local`.
+    Open(OpenArgs),
+    /// Run a program in an open workspace, and fail if that is not usable.
+    ///
+    /// The exit code is the program's, 125 if this command fails, or 126 or 127 if the program cannot start.
+    Exec {
+        /// The local directory of the workspace.
+        #[arg(value_name = "DIR")]
+        at: PathBuf,
+        /// The program and its arguments. It starts in the workspace.
+        #[arg(last = true, required = true, value_name = "COMMAND")]
+        command: Vec<OsString>,
+    },
+    /// Unmount a workspace, and discard or promote its changes.
+    Close(CloseArgs),
+    /// List the workspaces on this machine.
+    #[command(alias = "list")]
+    Ls,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct OpenArgs {
+    #[command(flatten)]
+    pub tree: TreeArgs,
+    /// Discard the workspace once nothing has used it for this long. Default unit: hours.
+    #[arg(long, value_name = "TIME", default_value = "12h", value_parser = duration::within(HOUR, SECOND..=MAX_TIME))]
+    pub expire: Duration,
+    /// The kind of job, such as `test`. A workspace prefetches what the last one with this name has read.
+    #[arg(long, default_value = "default")]
+    pub name: OsString,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct CloseArgs {
+    /// The local directory of the workspace.
+    #[arg(value_name = "DIR")]
+    pub at: PathBuf,
+    /// Replace the base with the workspace's tree. Fails if the base has changed meanwhile.
+    #[arg(long)]
+    pub promote: bool,
+    /// Exit with 0, and discard the tree, if the base has changed meanwhile.
+    #[arg(long, requires = "promote")]
+    pub skip_if_changed: bool,
+    /// Keep the tree in the cluster this long, unless it is promoted. Default unit: hours.
+    #[arg(long, value_name = "TIME", value_parser = duration::within(HOUR, SECOND..=MAX_TIME))]
+    pub keep: Option<Duration>,
+    /// Discard the workspace even if it is in use or broken, and succeed if there is none.
+    #[arg(short, long, conflicts_with_all = ["promote", "keep"])]
+    pub force: bool,
+}

@@ -1,0 +1,135 @@
+//! The base that a local job starts from, and the snapshot of it that the job holds (R159).
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use pando_client::internal::Node;
+use pando_client::{Client, Errno, Error, Snapshot};
+use pando_cluster_map::Feature;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Answer;
+use pando_proto::mds::{ChangeCloneRequest, ChangeSnapshotRequest, change_clone_request, change_snapshot_request};
+
+use super::workspace::with_snapshot_room;
+use crate::args::TreeArgs;
+use crate::failure::Failure;
+use crate::output::text_of;
+
+/// The attempts to hold a snapshot that expires in that moment.
+const MAX_HOLDS: usize = 4;
+/// The renewals of a base within its lifetime.
+const RENEWALS_PER_LIFETIME: u32 = 4;
+/// The number for which the rank chooses the snapshot of a reader.
+const NEWEST_PROMOTED: u32 = 0;
+
+/// The tree that a job starts from.
+pub struct Base {
+    /// The base or the fallback, as the user has named it.
+    pub path: PathBuf,
+    /// The directory in a snapshot.
+    pub source: PathBuf,
+    /// The snapshot of a living directory.
+    pub held: Option<Snapshot>,
+    /// The reason why the job may not promote.
+    pub refusal: Option<Error>,
+    pub is_fallback: bool,
+}
+
+/// Postpones the expiry of a base that a job has created, and returns its lifetime. Other directories have none.
+async fn renew_once(client: &Client, base: &Path) -> Result<Option<Duration>, Error> {
+    let dir = Node::at(client, base)?;
+    let (caller, target) = dir.caller_and_target();
+    let change = Some(change_clone_request::Change::Renew(true));
+    let end = match dir.request(Op::ChangeClone(ChangeCloneRequest { caller, target: Some(target), change })).await? {
+        Answer::ChangeClone(answer) => answer.end.unwrap_or_default(),
+        _ => return Ok(None),
+    };
+    Ok((end.holder == 0 && end.seconds > 0).then(|| Duration::from_secs(end.seconds)))
+}
+
+/// Postpones that expiry now, and again and again while the session lives.
+pub async fn renew(client: &Client, base: &Path) {
+    if !client.map().supports(Feature::LocalJobs) {
+        return;
+    }
+    let Ok(Some(lifetime)) = renew_once(client, base).await else { return };
+    let client = client.clone();
+    let base = base.to_owned();
+    pando_rpc::spawn(async move {
+        while tokio::time::timeout(lifetime / RENEWALS_PER_LIFETIME, client.ended()).await.is_err() {
+            let _ = renew_once(&client, &base).await;
+        }
+    });
+}
+
+/// Keeps a snapshot of a directory from expiring while the session lives.
+async fn hold(client: &Client, dir: &Path, number: u32) -> Result<Snapshot, Error> {
+    let dir = Node::at(client, dir)?;
+    let (caller, target) = dir.caller_and_target();
+    let change = Some(change_snapshot_request::Change::Hold(number));
+    let request = ChangeSnapshotRequest { caller, target: Some(target), change, is_forced: false };
+    let held = match dir.request(Op::ChangeSnapshot(request)).await? {
+        Answer::ChangeSnapshot(answer) => answer.created,
+        _ => None,
+    };
+    held.map(Snapshot::from).ok_or_else(|| pando_proto::Error::posix(Errno::EPROTO).into())
+}
+
+/// Holds the present state of a directory. A user who may not take a snapshot there gets the newest promoted state, and
+/// the refusal.
+async fn hold_newest(client: &Client, dir: &Path) -> Result<(Snapshot, Option<Error>), Error> {
+    let mut attempt = 1;
+    loop {
+        let held = match client.present_snapshot(dir).await {
+            Ok(present) => hold(client, dir, present.number).await.map(|held| (held, None)),
+            Err(refusal) if matches!(refusal.errno(), Errno::EPERM | Errno::EROFS) => {
+                // The second call fails if the removal of an expired base has begun before the snapshot of the first one.
+                let first = hold(client, dir, NEWEST_PROMOTED).await.map(drop);
+                first.and(hold(client, dir, NEWEST_PROMOTED).await).map(|held| (held, Some(refusal)))
+            }
+            Err(error) => Err(error),
+        };
+        match held {
+            Err(error) if error.errno() == Errno::ESTALE && attempt < MAX_HOLDS => attempt += 1,
+            held => return held,
+        }
+    }
+}
+
+fn refusal_at(path: &Path, errno: Errno, text: &str) -> Error {
+    pando_proto::Error::explained(errno, text.to_owned()).at(path.as_os_str().as_encoded_bytes()).into()
+}
+
+async fn open(client: &Client, args: &TreeArgs, path: &Path) -> Result<Base, Failure> {
+    let found = client.metadata(path).await?;
+    if !found.is_dir() {
+        return Err(Failure::Usage(format!("{}: the base is not a directory: name one", text_of(path))));
+    }
+    let base = Base { path: path.to_owned(), source: path.to_owned(), held: None, refusal: None, is_fallback: false };
+    if found.is_in_snapshot() {
+        let text = "a snapshot cannot be changed: name the live directory, or leave --promote out";
+        return Ok(Base { refusal: Some(refusal_at(path, Errno::EROFS, text)), ..base });
+    }
+    renew(client, path).await;
+    let (held, refusal) = with_snapshot_room(args, async || hold_newest(client, path).await).await?;
+    Ok(Base { source: held.path_in(path), held: Some(held), refusal, ..base })
+}
+
+/// Returns the base, or else the first fallback that exists, and that has a state for this user.
+pub async fn choose(client: &Client, args: &TreeArgs) -> Result<Base, Failure> {
+    let errno = |chosen: &Result<Base, Failure>| chosen.as_ref().err().and_then(Failure::errno);
+    let mut chosen = open(client, args, &args.base).await;
+    // A promotion creates only a base that is missing.
+    let refusal = (errno(&chosen) == Some(Errno::ENODATA)).then(|| {
+        let text = "only a user who may take snapshots of this base can promote to it: leave --promote out";
+        refusal_at(&args.base, Errno::EPERM, text)
+    });
+    for fallback in &args.fallbacks {
+        if matches!(errno(&chosen), Some(Errno::ENOENT | Errno::ENODATA)) {
+            let opened = open(client, args, fallback).await;
+            chosen = opened.map(|base| Base { is_fallback: true, refusal: refusal.clone(), ..base });
+        }
+    }
+    let cure = "a base is a directory in the cluster, which `pando mkdir -p` creates";
+    chosen.map_err(|failure| failure.hint(Errno::ENOENT, cure))
+}

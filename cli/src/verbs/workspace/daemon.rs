@@ -1,0 +1,214 @@
+//! The process that serves the mount of a workspace, until a `close` or its expiry.
+
+use std::os::fd::{OwnedFd, RawFd};
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use pando_fuse::job::{Audience, JobMount};
+use pando_fuse::supervisor::control;
+use pando_fuse::{Link, Listener, MountEntry, MountOptions, MountPoint};
+use pando_launcher::namespaces::Users;
+use pando_launcher::users_of;
+use rustix::process::geteuid;
+use tokio::time::Instant;
+
+use super::messages::{Answer, Close, Request, Status};
+use crate::args::OpenArgs;
+use crate::failure::{Failure, print_as_json};
+use crate::output::{self, nanos, text_of};
+use crate::session::Session;
+use crate::verbs::mount::outlive_file_size_limit;
+use crate::verbs::run::local::{self, Finish, LocalJob, Start};
+use crate::verbs::run::{OWN_FAILURE, mount_point};
+
+/// The longest time between two looks at the use of the tree.
+const USE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+pub fn run(session: &Session, args: &OpenArgs) -> Result<(), Failure> {
+    close_inherited_files();
+    let at = mount_point(session, &args.tree)?;
+    let options = local::options(&args.tree)?;
+    let _ = rustix::process::setsid();
+    outlive_file_size_limit();
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    std::env::set_current_dir("/").map_err(|error| Failure::local("/", &error))?;
+    let users = if geteuid().is_root() { Users::All } else { Users::OnlyOwn };
+    crate::run(async {
+        let command = ["workspace".into(), args.name.clone()];
+        let start = Start { args: &args.tree, at: &at, users, options: &options, command: &command };
+        let job = LocalJob::start(session, start, false).await?;
+        let outcome = async { Daemon::start(&job, args, &at, &options).await?.serve().await }.await;
+        let closer = job.close(outcome).await?;
+        // The command returns when the session has ended, and with it the hold of the snapshot.
+        if let Some((link, has_succeeded)) = closer {
+            silence();
+            let _ = link.send(&Answer::Closed { has_succeeded }, &[]).await;
+        }
+        Ok(())
+    })
+}
+
+/// Closes all files but the standard ones. The caller may wait for the end of a pipe, or hold a lock by one.
+fn close_inherited_files() {
+    let listing = std::fs::read_dir(pando_rpc::procfs::path("self", "fd")).into_iter().flatten().flatten();
+    let numbers = Vec::from_iter(listing.filter_map(|file| file.file_name().to_str()?.parse::<RawFd>().ok()));
+    for number in numbers.into_iter().filter(|number| *number > 2) {
+        let _ = nix::unistd::close(number);
+    }
+}
+
+/// Lets go of the outputs. A runner waits for the end of these before it begins the next step.
+fn silence() {
+    if let Ok(null) = std::fs::File::options().write(true).open("/dev/null") {
+        let _ = rustix::stdio::dup2_stderr(&null).and_then(|()| rustix::stdio::dup2_stdout(&null));
+    }
+}
+
+/// Mounts for this user and for root.
+async fn mount(job: &LocalJob<'_>, at: &Path, options: &MountOptions) -> Result<JobMount, Failure> {
+    if geteuid().is_root() {
+        return job.mount(at, Audience::Owner, options).await;
+    }
+    if let Ok(mount) = job.mount(at, Audience::OwnerAndRoot, options).await {
+        return Ok(mount);
+    }
+    let mount = job.mount(at, Audience::Owner, options).await?;
+    let cure = "add the line `user_allow_other` to /etc/fuse.conf";
+    pando_rpc::complain!("pando: warning: root and its container engines cannot enter the workspace: {cure}");
+    Ok(mount)
+}
+
+struct Daemon<'a> {
+    job: &'a LocalJob<'a>,
+    /// The device number of the mount.
+    device: String,
+    mount: JobMount,
+    listener: Listener,
+    expire: Duration,
+    /// The changes and the bytes of the base that the job has read, at the last look; and the time of the last use.
+    work: u64,
+    used_at: Instant,
+}
+
+impl<'a> Daemon<'a> {
+    /// Mounts the tree, and tells `open` that.
+    async fn start(job: &'a LocalJob<'a>, args: &OpenArgs, at: &Path, options: &MountOptions) -> Result<Self, Failure> {
+        let mount = mount(job, at, options).await?;
+        let device = MountEntry::at(at).ok().flatten().unwrap_or_default().device.clone();
+        let listener = match control::listen(&device) {
+            Ok(listener) => listener,
+            Err(error) => {
+                mount.point().abort().await;
+                return Err(Failure::local(at, &error));
+            }
+        };
+        let daemon = Self { job, device, mount, listener, expire: args.expire, work: 0, used_at: Instant::now() };
+        // Nobody would know of a workspace whose `open` was cancelled.
+        if let Err(failure) = output::line(serde_json::json!(daemon.status()).to_string()) {
+            daemon.mount.point().abort().await;
+            return Err(failure);
+        }
+        silence();
+        Ok(daemon)
+    }
+
+    fn status(&self) -> Status {
+        Status {
+            base: self.job.base().into(),
+            target: self.job.target().into(),
+            entries: self.job.tree.counts().entries,
+            pid: std::process::id(),
+            expires_ns: nanos(SystemTime::now() + self.expire.saturating_sub(self.used_at.elapsed())),
+            failure: self.job.check_base().err().and_then(|failure| failure.line()),
+        }
+    }
+
+    /// Returns true if nothing has used the workspace for too long. The looks of `df` and of monitors are no use.
+    fn has_expired(&mut self) -> bool {
+        let counts = self.job.tree.counts();
+        let work = self.job.tree.change_count() + counts.fetched_bytes + counts.reused_bytes;
+        let is_due = self.used_at.elapsed() >= self.expire;
+        // A step may only read what the kernel has cached.
+        if std::mem::replace(&mut self.work, work) != work || is_due && !users_of(&self.device).working.is_empty() {
+            self.used_at = Instant::now();
+        }
+        self.used_at.elapsed() >= self.expire
+    }
+
+    /// Answers commands until the mount has ended. Returns the `close` that waits for its answer, with that answer.
+    async fn serve(mut self) -> Result<Option<(Link, bool)>, Failure> {
+        let mut checks = tokio::time::interval(USE_CHECK_INTERVAL.min(self.expire / 4));
+        let mut callers = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                link = control::next_caller(&self.listener) => callers.push(greet(link, self.status())),
+                Some(asked) = callers.next() => match asked {
+                    Some((_, Request::Use, _)) => self.used_at = Instant::now(),
+                    Some((link, Request::Close(close), Some(stderr))) => {
+                        if let Some(has_succeeded) = self.answer_close(&link, &close, &stderr).await {
+                            return Ok(Some((link, has_succeeded)));
+                        }
+                    }
+                    _ => {}
+                },
+                _ = checks.tick() => {
+                    // The dead mount keeps a late step out of the bare directory.
+                    if self.has_expired() {
+                        return Ok(None);
+                    }
+                }
+                () = self.mount.ended() => return Ok(None),
+            }
+        }
+    }
+
+    /// Returns the outcome of a `close`, unless the workspace stays open.
+    async fn answer_close(&self, link: &Link, close: &Close, stderr: &OwnedFd) -> Option<bool> {
+        let Close { ref finish, is_forced, detaches } = *close;
+        let _ = rustix::stdio::dup2_stderr(stderr);
+        print_as_json(finish.is_json);
+        if let Err(failure) = self.unmount(finish, detaches).await {
+            failure.print_with_code(OWN_FAILURE);
+            silence();
+            let _ = link.send(&Answer::Closed { has_succeeded: false }, &[]).await;
+            return None;
+        }
+        let outcome = tokio::select! {
+            outcome = self.job.finish(finish) => outcome,
+            _ = link.receive::<Request>() => Err(Failure::Local("the command was cancelled".to_owned())),
+        };
+        Some(is_forced || outcome.inspect_err(|failure| failure.print_with_code(OWN_FAILURE)).is_ok())
+    }
+
+    /// Unmounts, unless the user can still repair what keeps the tree from being stored.
+    async fn unmount(&self, finish: &Finish, detaches: bool) -> Result<(), Failure> {
+        if self.job.check_base().is_ok() {
+            if finish.promotes {
+                self.job.check_promotion().await?;
+            } else if finish.kept_for.is_some() {
+                self.job.usable_place().await?;
+            }
+        }
+        // A directory above may have been renamed.
+        let table = MountEntry::all().map_err(|error| Failure::local("/proc", &error))?;
+        let Some(entry) = table.iter().find(|entry| entry.device == self.device) else { return Ok(()) };
+        let point = MountPoint::new(entry.point.clone());
+        if detaches {
+            point.abort().await;
+            return Ok(());
+        }
+        point.unmount_if_idle().await.map_err(|error| {
+            let cure = "stop the programs that `fuser -vm` shows, or discard the workspace with --force";
+            Failure::Local(format!("{}: the workspace is in use: {error}: {cure}", text_of(&entry.point)))
+        })
+    }
+}
+
+/// Sends a command the status, and returns its request with the file that it carries.
+async fn greet(link: Link, status: Status) -> Option<(Link, Request, Option<OwnedFd>)> {
+    link.send(&Answer::Status(status), &[]).await.ok()?;
+    let (request, mut files) = link.receive().await.ok()?;
+    Some((link, request, files.pop()))
+}
