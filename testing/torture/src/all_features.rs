@@ -129,24 +129,16 @@ impl AllFeatures {
         self.admin.run(&["fsck", "--quick", "--allow-holes"])
     }
 
-    /// Runs two jobs that compare their trees, and then change them.
+    /// Runs jobs of both kinds that compare their trees, and then change them.
     fn run_jobs(&self, original: &str) -> anyhow::Result<()> {
         let at = self.local.join("job");
         std::fs::create_dir_all(&at)?;
         let script =
             "diff -r . \"$0\"; mkdir -p out/deep; touch out/deep/new; for file in [0-9]; do echo more >>$file; done";
-        for _ in 0..2 {
-            self.admin.run(&[
-                "run",
-                &self.path(),
-                "--at",
-                &at.to_string_lossy(),
-                "--",
-                "sh",
-                "-ec",
-                script,
-                original,
-            ])?;
+        // The second local job has the prefetch file of the first one.
+        for kind in [&[][..], &[], &["--local"], &["--local"]] {
+            let command = ["--", "sh", "-ec", script, original];
+            self.admin.run(&[&["run", &self.path(), "--at", &at.to_string_lossy()], kind, &command].concat())?;
         }
         self.admin.remove_snapshots(&self.path())
     }
@@ -162,6 +154,12 @@ impl AllFeatures {
         self.admin.run(&["snapshot", "schedule", &top(), "--off"])?;
         self.mirror.end()?;
         self.promotions.remove()?;
+        for dir in [top(), mirrored()] {
+            let prefetch_files = format!("{dir}/.pando-prefetch-0");
+            if self.admin.run(&["stat", &prefetch_files]).is_ok() {
+                self.admin.run(&["rm", "-r", &prefetch_files])?;
+            }
+        }
         // The snapshots of the schedule expire by themselves.
         let deadline = Instant::now() + EXPIRY_TIMEOUT;
         while !self.admin.output(&["--json", "snapshot", "ls", &top()])?.is_empty() {

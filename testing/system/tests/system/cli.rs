@@ -18,6 +18,7 @@ mod hosts;
 mod job_endings;
 mod job_tools;
 mod limits;
+mod local_jobs;
 mod mirror;
 mod mount;
 mod mount_caches;
@@ -53,6 +54,7 @@ mod typed_input;
 mod up;
 mod usage;
 mod verbs;
+mod workspace_steps;
 mod workspaces;
 
 pub use mount::can_mount;
