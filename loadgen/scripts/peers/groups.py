@@ -13,6 +13,7 @@ from .clones import Clones
 from .datasets import Datasets
 from .features import Features
 from .jobs import Jobs
+from .local_jobs import LocalJobs
 from .programs import LINUX_SOURCE, Programs
 from .work import Work
 
@@ -22,7 +23,8 @@ GROUPS: dict[str, type[Work]] = {
     **dict.fromkeys(DEFAULT_GROUPS, Work),
     **dict.fromkeys(["calls", "git", "replay", "linux"], Programs),
     **dict.fromkeys(["clones", "workspaces", "builds"], Clones),
-    **dict.fromkeys(["job", "costs", "promotions"], Jobs),
+    **dict.fromkeys(["costs", "promotions"], Jobs),
+    **dict.fromkeys(["job", "job_crowd", "job_writes", "job_build", "job_packages", "job_memory"], LocalJobs),
     **dict.fromkeys(["threads", "frozen"], Datasets),
     **dict.fromkeys(["epochs", "cached", "crowd"], Caches),
     **dict.fromkeys(["teams", "stores", "failover", "revocation", "volumes"], Features),
@@ -35,7 +37,10 @@ PACKAGES = {
     | {str(LINUX_SOURCE): "linux-source-6.1", "/usr/include/gelf.h": "libelf-dev"},
     "workspaces": {"zstd": "zstd"},
 }
-PACKAGES["job"] = PACKAGES["git"] | PACKAGES["linux"]
+PACKAGES["job_memory"] = {"time": "time"}
+PACKAGES["job_packages"] = PACKAGES["job_memory"] | PACKAGES["workspaces"]
+PACKAGES["job_writes"] = PACKAGES["job_memory"] | PACKAGES["git"]
+PACKAGES |= dict.fromkeys(["job", "job_crowd", "job_build"], PACKAGES["job_writes"] | PACKAGES["linux"])
 
 
 def main() -> None:

@@ -1,6 +1,5 @@
 """The groups about a workspace for each job."""
 
-import hashlib
 import json
 import os
 import shutil
@@ -8,8 +7,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from .programs import BUILD_VARIABLES, LINUX_SOURCE
-from .work import COLD_SECONDS, Work, check, create, run, sync_directory
+from .programs import LINUX_SOURCE
+from .work import Work, create, run, sync_directory
 
 # The commit of the job changes these files. Each is a part of `tinyconfig`.
 CHANGED_FILES = ["fs/open.c", "kernel/fork.c", "kernel/sys.c", "lib/string.c", "mm/util.c"]
@@ -87,42 +86,6 @@ class Jobs(Work):
         self.in_job(base, "true")
         snapshots = self.pando("--json", "snapshot", "ls", base).splitlines()
         self.pando("snapshot", "index", base, json.loads(snapshots[-1])["name"])
-
-    def job(self) -> None:
-        os.environ.update(BUILD_VARIABLES, GIT_CONFIG_GLOBAL="/dev/null", GIT_CONFIG_NOSYSTEM="1")
-        archive = Path(self.tools["inputs"][0], "built-linux.tar")
-        if not archive.exists():
-            build_archive(archive)
-        base = self.a / "base"
-        base.mkdir()
-        if "pando" in self.tools:
-            run("tar", "xf", archive, "-C", base)
-            self.index(base)
-        elif "clone" in self.tools:
-            unpack_in_parallel(archive, base)
-        sync_directory(self.a)
-        run("sync", "--file-system", ".")
-        time.sleep(COLD_SECONDS)
-
-        # Each job of Pando has a new mount. The other mount of a peer is cold only once.
-        for number in range(1 if "clone" in self.tools else 3):
-            with self.timed("from nothing to the end of the job"):
-                output = self.in_job(base, JOB) if "pando" in self.tools else self.job_in_copy(archive, number)
-            run("sync", "--file-system", ".")
-            compiled = sorted(line.split()[-1] for line in output.decode().splitlines() if line.startswith("  CC "))
-            check(all(name.replace(".c", ".o") in compiled for name in CHANGED_FILES), "the compiled files")
-            self.checksums["the compiled files"] = hashlib.sha256(" ".join(compiled).encode()).hexdigest()
-            self.checksums["vmlinux of the job"] = output.split()[-2].decode()
-
-    def job_in_copy(self, archive: Path, number: int) -> bytes:
-        tree = self.b / f"job{number}"
-        with self.timed("of that: get the tree"):
-            if "clone" in self.tools:
-                run(*self.tools["beside_mounts"], *self.tools["clone"], self.b / "base", tree)
-            else:
-                tree.mkdir()
-                run("tar", "xf", archive, "-C", tree)
-        return run("env", f"--chdir={tree}", *COPY_SETTINGS, "sh", "-ec", JOB)
 
     def make_base(self, files: int, name: str = "base") -> Path:
         base = self.a / name

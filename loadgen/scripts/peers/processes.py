@@ -123,7 +123,7 @@ class Processes:
         """Makes both mounts. `own` returns further words for the mount with a name. All servers have to listen."""
         if self.delay:
             microseconds = f"--delay={round(self.delay.milliseconds * 1000)}us"
-            self.start("delay", self.delay.loadgen, "delay", microseconds, *listening_addresses())
+            self.start("delay", self.delay.loadgen, "delay", microseconds, "--trips=trips", *listening_addresses())
             self.wait_for("the delay", lambda: "\n" in self.output("delay"))
             self.beside_mounts = ["nsenter", f"--net={self.output('delay').strip()}"]
         a, b = (self.mount(name, *command, *own(name)) for name in ("mount-a", "mount-b"))

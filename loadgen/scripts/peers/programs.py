@@ -20,6 +20,18 @@ BUILD_VARIABLES = {
 }
 
 
+def make_repository() -> Path:
+    """Returns a local git repository with a part of Linux."""
+    os.environ.update(GIT_CONFIG_GLOBAL="/dev/null", GIT_CONFIG_NOSYSTEM="1")
+    Path("source").mkdir()
+    run("tar", "xf", LINUX_SOURCE, "--strip-components=1", "-C", "source", *REPOSITORY_PARTS)
+    git = ["git", "-C", "source", "-c", "gc.auto=0", "-c", "user.name=a", "-c", "user.email=a"]
+    for words in ("init --quiet", "add --force .", "commit --quiet --message=a", "repack -adq --window=0"):
+        run(*git, *words.split())
+    run("sync", "--file-system", "source")
+    return Path("source")
+
+
 class Programs(Work):
     def calls(self) -> None:
         """Measures single calls on files of 1 KiB: on the mount that has made them, and again on the other one."""
@@ -42,17 +54,10 @@ class Programs(Work):
             self.rows[f"unlink, callers: {callers} (1/s)"] = measure(own, callers, "unlink")
 
     def git(self) -> None:
-        os.environ.update(GIT_CONFIG_GLOBAL="/dev/null", GIT_CONFIG_NOSYSTEM="1")
-        Path("source").mkdir()
-        run("tar", "xf", LINUX_SOURCE, "--strip-components=1", "-C", "source", *REPOSITORY_PARTS)
-        git = ["git", "-C", "source", "-c", "gc.auto=0", "-c", "user.name=a", "-c", "user.email=a"]
-        for words in ("init --quiet", "add --force .", "commit --quiet --message=a", "repack -adq --window=0"):
-            run(*git, *words.split())
-        run("sync", "--file-system", "source")
-
+        source = make_repository()
         clone = self.a / "clone"
         with self.timed("git clone of 8,000 files"):
-            run("git", "clone", "--quiet", "--no-hardlinks", "source", clone)
+            run("git", "clone", "--quiet", "--no-hardlinks", source, clone)
         # git reads all files that are as new as the index. So the first run has to write a newer index.
         time.sleep(SETTLE_SECONDS)
         check(not run("git", "-C", clone, "status", "--short"), "the clone")
