@@ -421,7 +421,7 @@ impl Setup<'_> {
         let options = &self.options;
         // The rest of the memory is for the tables of the kernel's cache, for buffers, and for the allocator.
         let cache = CacheOptions { bytes: options.cache.bytes / 8 * 5, ..options.cache };
-        let names = NameTable::new((options.cache.bytes / 32 * 3) as usize, options.is_private);
+        let names = NameTable::new((options.cache.bytes / 32 * 3) as usize);
         let kernel = Arc::new(KernelCache::new(root, names, &self.records));
         let start = || ReconnectingCache::start(client.clone(), self.builder(), cache, Some(Arc::clone(&kernel) as _));
         let connection = repeat_while_away(wait, start).await?;

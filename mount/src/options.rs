@@ -60,8 +60,6 @@ pub struct MountOptions {
     pub reader: Option<(u32, u32)>,
     /// The time after which the log names a call that waits, instead of a second.
     pub slow_time: Option<Duration>,
-    /// No other mount is meant to change the tree, so the kernel keeps names longer. Such changes still show at once (R43).
-    pub is_private: bool,
     /// The files of a clone show the inode numbers of their sources (R151). Such a mount cannot hand over.
     pub inherits_numbers: bool,
     /// A program that calls [`serve_as_helper`](crate::serve_as_helper) at its start, if that of this process does not.

@@ -7,10 +7,6 @@ use rustc_hash::FxHashMap;
 
 /// Time for which the kernel keeps a name that a lease covers. It bounds the wait for a name that cannot expire.
 pub const NAME_TIMEOUT: Duration = Duration::from_secs(1);
-/// That time in a tree which no other mount is meant to change. The compilers of a build then share their lookups.
-const PRIVATE_NAME_TIMEOUT: Duration = Duration::from_secs(10);
-/// Further names of one directory get the short time, because a walk through it may have to wait for the expiry of all.
-const MAX_LASTING_NAMES: usize = 4096;
 /// The kernel counts the timeout from the moment when the calling thread runs again, and rounds it up.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(100);
 /// The kernel may store the timeout of a name after its expiry. So a name expires again when it has this age, before
@@ -29,8 +25,6 @@ pub struct Name {
     /// The inode. `None` if the kernel knows that the name does not exist.
     pub ino: Option<u64>,
     pub answered_at: Instant,
-    /// The time for which the kernel may keep the name.
-    pub timeout: Duration,
     /// The name has expired at least once.
     pub has_expired: bool,
 }
@@ -64,8 +58,6 @@ pub struct NameTable {
     cached: FxHashMap<u64, Names>,
     cached_bytes: usize,
     budget_bytes: usize,
-    /// No other mount is meant to change the tree, and no walk has had to wait for a timeout.
-    is_private: bool,
     expiring: FxHashMap<u64, Expiry>,
     /// The number of requests that wait for the cluster while the kernel may hold the lock of a directory.
     busy: FxHashMap<u64, usize>,
@@ -80,18 +72,8 @@ fn bytes_of(name: &[u8]) -> usize {
 }
 
 impl NameTable {
-    pub fn new(budget_bytes: usize, is_private: bool) -> Self {
-        Self { budget_bytes, is_private, ..Self::default() }
-    }
-
-    /// Returns the timeout of a further name. Lasting names leave room for others, so that a large tree still gets some.
-    pub fn timeout(&self, dir: u64) -> Duration {
-        let is_small = || self.cached.get(&dir).is_none_or(|names| names.len() < MAX_LASTING_NAMES);
-        if self.is_private && self.cached_bytes < self.budget_bytes / 4 * 3 && is_small() {
-            PRIVATE_NAME_TIMEOUT
-        } else {
-            NAME_TIMEOUT
-        }
+    pub fn new(budget_bytes: usize) -> Self {
+        Self { budget_bytes, ..Self::default() }
     }
 
     /// Returns true if the kernel may keep a further name of a directory.
@@ -100,13 +82,7 @@ impl NameTable {
     }
 
     pub fn remember(&mut self, dir: u64, name: &[u8], known: Name) {
-        let names = self.cached.entry(dir).or_default();
-        if let Some(before) = names.get_mut(name) {
-            // The kernel may take the two answers in the other order.
-            let rest = (before.answered_at + before.timeout).saturating_duration_since(known.answered_at);
-            *before = Name { timeout: known.timeout.max(rest), ..known };
-        } else {
-            names.insert(name.into(), known);
+        if self.cached.entry(dir).or_default().insert(name.into(), known).is_none() {
             self.cached_bytes += bytes_of(name);
         }
     }
@@ -129,7 +105,7 @@ impl NameTable {
     /// Forgets the names that the kernel has dropped by their timeout, and old contention.
     pub fn forget_old(&mut self, now: Instant) {
         self.cached.retain(|_, names| {
-            for (name, _) in names.extract_if(|_, known| now > known.answered_at + known.timeout + REPEAT_TIME) {
+            for (name, _) in names.extract_if(|_, known| now > known.answered_at + NAME_TIMEOUT + REPEAT_TIME) {
                 self.cached_bytes -= bytes_of(&name);
             }
             !names.is_empty()
@@ -148,7 +124,6 @@ impl NameTable {
     }
 
     pub fn set_contended(&mut self, dir: u64, now: Instant) {
-        self.is_private = false;
         self.contended.insert(dir, now + CONTENDED_TIME);
     }
 
@@ -173,7 +148,7 @@ impl NameTable {
     pub fn add_to_expiry(&mut self, dir: u64, names: Names) -> bool {
         let was_expiring = self.is_expiring(dir);
         for (name, known) in names {
-            let times_out_at = known.answered_at + known.timeout + TIMEOUT_MARGIN;
+            let times_out_at = known.answered_at + NAME_TIMEOUT + TIMEOUT_MARGIN;
             let new = || Expiry { names: Names::new(), times_out_at, blocks_walks: false, waits_since: None };
             let expiry = self.expiring.entry(dir).or_insert_with(new);
             expiry.times_out_at = expiry.times_out_at.max(times_out_at);
@@ -241,8 +216,8 @@ mod tests {
     const DIR: u64 = 7;
 
     fn recalled(now: Instant) -> (NameTable, Name) {
-        let mut table = NameTable::new(1 << 20, false);
-        let known = Name { ino: Some(8), answered_at: now, timeout: NAME_TIMEOUT, has_expired: false };
+        let mut table = NameTable::new(1 << 20);
+        let known = Name { ino: Some(8), answered_at: now, has_expired: false };
         table.remember(DIR, b"name", known);
         let names = table.take_dir(DIR);
         assert!(table.add_to_expiry(DIR, names));
@@ -260,23 +235,6 @@ mod tests {
     }
 
     #[test]
-    fn r43_a_lasting_name_is_remembered_until_its_own_timeout() {
-        let now = Instant::now();
-        let mut table = NameTable::new(NAME_BYTES + 20, true);
-        for timeout in [PRIVATE_NAME_TIMEOUT, NAME_TIMEOUT] {
-            assert!(table.accepts(DIR));
-            assert_eq!(table.timeout(DIR), timeout);
-            table.remember(DIR, b"name", Name { ino: Some(8), answered_at: now, timeout, has_expired: false });
-        }
-        table.forget_old(now + PRIVATE_NAME_TIMEOUT);
-        let names = table.take_dir(DIR);
-        assert!(table.add_to_expiry(DIR, names));
-        table.block_walks(DIR);
-        assert_eq!(table.walk(DIR, now + PRIVATE_NAME_TIMEOUT), Walk::Blocked(Duration::ZERO));
-        assert_eq!(table.walk(DIR, now + PRIVATE_NAME_TIMEOUT + TIMEOUT_MARGIN), Walk::Free);
-    }
-
-    #[test]
     fn r43_a_young_name_expires_twice() {
         let (mut table, known) = recalled(Instant::now());
         table.end_call(DIR, b"name", known, Duration::ZERO);
@@ -288,10 +246,10 @@ mod tests {
     #[test]
     fn old_names_and_old_contention_make_room() {
         let now = Instant::now();
-        let mut table = NameTable::new(1, false);
+        let mut table = NameTable::new(1);
         table.set_contended(DIR, now);
         assert!(!table.accepts(DIR) && table.accepts(9));
-        table.remember(9, b"name", Name { ino: None, answered_at: now, timeout: NAME_TIMEOUT, has_expired: false });
+        table.remember(9, b"name", Name { ino: None, answered_at: now, has_expired: false });
         assert!(!table.accepts(9));
         table.forget_old(now + CONTENDED_TIME);
         assert!(table.accepts(DIR) && table.cached.is_empty());

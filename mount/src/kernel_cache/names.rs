@@ -60,9 +60,8 @@ impl KernelCache {
         if !may_keep || !names.accepts(dir) || !cache.still_covers(found.coverage) {
             return Duration::ZERO;
         }
-        let timeout = names.timeout(dir);
-        names.remember(dir, name, Name { ino: found.value, answered_at: Instant::now(), timeout, has_expired: false });
-        timeout
+        names.remember(dir, name, Name { ino: found.value, answered_at: Instant::now(), has_expired: false });
+        NAME_TIMEOUT
     }
 
     /// Returns true if the kernel should list a directory again, to renew its names.

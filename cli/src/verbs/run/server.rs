@@ -46,7 +46,6 @@ pub fn run(session: &Session, args: &RunArgs, at: &Path) -> Result<(), Failure> 
     let mut options = if args.local { local::options(&args.tree)? } else { args.tree.mount_options(CACHE_OPTION)? };
     options.credential = options.credential.or_else(|| session.credential.clone());
     options.slow_time = Some(SLOW_TIME);
-    options.is_private = true;
     // Only the job sees the mount, and it may change its user.
     options.allow_other = true;
     let _ = rustix::process::setsid();
