@@ -178,11 +178,12 @@ fn r159_users_promote_their_own_base_and_a_reader_gets_the_newest_one() {
         job_of ci /ci/base --promote -- sh -c 'chmod 0 file deep'
         promotes 'chmod 700 file deep; cat file deep/er/aa; chmod -R u+w cache; rm -r cache'
 
-        before=$(pando --json snapshot ls /ci/base | tail -1 | grep -o '"number":[0-9]*'); pando find /ci >before
+        wait_for has_no_clones
+        before=$(pando --json snapshot ls /ci/base | tail -1 | grep -o '"number":[0-9]*'); pando find /ci | sort >before
         job_of fork /ci/pull --fallback /ci/fresh --fallback /ci/base -- sh -ec 'grep 2 file; rm -r *'
         says 'may only read' job_of fork /ci/base --promote -- true; says 'may only read' job_of fork /ci/pull --fallback /ci/base --promote -- true
         says 'leave --promote out' job_of fork /ci/fresh --fallback /ci/base --promote --skip-if-changed -- true
-        pando find /ci | diff before -; pando --json snapshot ls /ci/base | tail -1 | grep $before
+        pando find /ci | sort | diff before -; pando --json snapshot ls /ci/base | tail -1 | grep $before
         # A hard link shows no file to which the credential has no right.
         pando ln /secret /ci/base/link; pando put tree/file /ci/base/private; pando chmod 600 /ci/base/private
         job_of ci /ci/base -- sh -ec '[ "$(ls | xargs)" = "deep file" ]'; job -- cat link private
