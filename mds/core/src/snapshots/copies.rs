@@ -181,9 +181,9 @@ pub fn copy_for(takers: &[Taker], mut inode: Inode) -> Option<Inode> {
             if taker.narrows_modes && inode.gid != who.gid {
                 crate::acl::narrow_for_new_group(&mut inode);
             }
+            is_own &= taker.gets_own_entries && (inode.mode & S_ISGID == 0 || inode.gid == who.gid);
             inode.uid = who.uid;
             inode.gid = who.gid;
-            is_own = false;
         } else if has_forbidden_group {
             // The new group keeps the permissions that its members had as others.
             inode.gid = who.gid;

@@ -73,6 +73,10 @@ fn r106_a_taker_gets_its_own_entries_and_gives_its_group_nothing() {
         (File, (2, 10, 0o660), 0o600),
         (Directory, (2, 10, 0o775), 0o755),
         (File, (2, 2, 0o604), 0o600),
+        (File, (1, 1, 0o6755), 0o6755),
+        (File, (1, 10, 0o4755), 0o4755),
+        (File, (1, 10, 0o2755), 0o755),
+        (File, (2, 1, 0o4755), 0o755),
     ] {
         assert_eq!(copy_for(std::slice::from_ref(&taker), inode(kind, source)), Some(inode(kind, (1, 1, mode))));
     }
