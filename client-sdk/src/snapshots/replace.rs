@@ -203,7 +203,8 @@ impl Client {
             // R129: a look into a clone also counts as a change there.
             let present = self.present_snapshot(base).await?;
             if let Some(first) = self.diff(since.path_in(base), present.path_in(base)).await?.first() {
-                let text = format!("has changed meanwhile, as at {}", shown(first.path.as_os_str().as_encoded_bytes()));
+                let entry = shown(first.path.as_os_str().as_encoded_bytes());
+                let text = format!("has changed meanwhile, for example at ./{entry}");
                 return Err(Error::with_message(Errno::ECANCELED, text).at(checked.original()));
             }
             unchanged_since = present.number;

@@ -101,7 +101,7 @@ fn r130_the_tree_of_a_job_becomes_the_base_unless_that_has_changed() {
         pando quota ls | grep /ci/base; [ "$(pando cat /ci/base/.snapshots/v1/file)" = base ]
 
         exits 125 job --promote -- sh -c 'echo second >file; echo other | pando put - /ci/base/other' 2>message
-        grep 'has changed meanwhile, as at other' message; kept=$(grep -o '/ci/base.run-[0-9]*' message)
+        grep 'has changed meanwhile, for example at ./other' message; kept=$(grep -o '/ci/base.run-[0-9]*' message)
         [ "$(pando cat /ci/base/file $kept/file | xargs)" = 'first second' ]
         [ "$(pando diff $kept | xargs)" = 'M file - other' ]
         says 'cannot be changed' pando run /ci/base/.snapshots/v1 --at src --promote -- true
