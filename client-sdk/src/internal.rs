@@ -13,7 +13,7 @@ pub use crate::cache::{Inheritance, InheritedFile};
 pub use crate::file::compare::{data_ranges, have_same_bytes};
 pub use crate::replace::abandoned_temporaries;
 pub use crate::trash::{RemovalPurpose, UPLOADS_PREFIX};
-use crate::{Client, File, Metadata, Result, SnapshotCache, SnapshotPath};
+use crate::{Client, File, FileKind, Metadata, Result, SnapshotCache, SnapshotPath};
 
 /// The one way to copy a file (R155).
 pub mod copy {
@@ -40,6 +40,21 @@ pub fn place_below(dir: &SnapshotPath, path: &[u8]) -> SnapshotPath {
 pub fn snapshot_caches<const N: usize>(read_ahead_bytes: u64) -> [Arc<SnapshotCache>; N] {
     let memory = Arc::new(Semaphore::new((read_ahead_bytes as usize).min(Semaphore::MAX_PERMITS)));
     [(); N].map(|()| SnapshotCache::with_memory(Arc::clone(&memory)))
+}
+
+/// Tells a cache that a program will read the neighbours of a file too, so that its first miss fetches them.
+pub fn expect_neighbours(cache: &SnapshotCache, client: &Client, file: &SnapshotPath) {
+    cache.expect_neighbours(client, file);
+}
+
+/// Converts the kind in a message. An unknown one becomes `None`.
+pub fn file_kind_of(kind: pando_proto::mds::FileKind) -> Option<FileKind> {
+    FileKind::from_proto(kind.into()).ok()
+}
+
+/// Converts a kind for a message.
+pub fn kind_in_message(kind: FileKind) -> pando_proto::mds::FileKind {
+    kind.to_proto()
 }
 
 /// Returns the attributes in the newest answer about a file, without a request.

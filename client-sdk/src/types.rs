@@ -42,6 +42,18 @@ impl FileKind {
             Ok(mds::FileKind::Unspecified) | Err(_) => Err(Error::protocol("an unknown kind of inode")),
         }
     }
+
+    pub(crate) fn to_proto(self) -> mds::FileKind {
+        match self {
+            Self::File => mds::FileKind::File,
+            Self::Directory => mds::FileKind::Directory,
+            Self::Symlink => mds::FileKind::Symlink,
+            Self::Fifo => mds::FileKind::Fifo,
+            Self::Socket => mds::FileKind::Socket,
+            Self::CharDevice => mds::FileKind::CharDevice,
+            Self::BlockDevice => mds::FileKind::BlockDevice,
+        }
+    }
 }
 
 /// Attributes of an inode at one moment.

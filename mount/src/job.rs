@@ -8,7 +8,7 @@
 //! | `filesystem`, `attributes` | the requests of the kernel, and attributes in its form |
 //! | `contents` | the reads of the base's files |
 //! | `prefetch_files` | the choice, the reading and the storing of prefetch files |
-//! | `spill` | the local file for written bytes |
+//! | `spill` | the local files for written bytes and for chunks |
 //! | `upload` | the steps that give a clone the changes |
 
 mod attributes;
@@ -29,26 +29,32 @@ use fuser::{Config, MountOption, Session, SessionACL};
 use pando_client::internal::Node;
 use pando_client::{Client, ClientBuilder};
 use pando_disk_cache::{ContentStore as _, DiskCache};
-use pando_job_tree::{Blocks, Loader, Tree};
+use pando_job_tree::{Blocks, ChunkRoom, Loader, Tree};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use self::contents::BaseContents;
-use self::filesystem::JobFilesystem;
+use self::filesystem::{JobFilesystem, Kernel};
 pub use self::prefetch_files::PrefetchChoice;
 use self::prefetch_files::PrefetchFiles;
 use self::spill::SpillFile;
 pub use self::upload::Stored;
 use crate::mount::{joined, mount_error};
+use crate::requests::spin::Spinner;
 use crate::{MountError, MountOptions, MountPoint};
 pub use pando_job_tree::Owner;
 
 /// The part of the type `fuse.pando-job` after the dot.
 pub(crate) const JOB_SUBTYPE: &str = "pando-job";
-/// The parts of the option `cache_bytes` for the names, for written bytes, and for a prefetch file. The chunks that this
-/// file lacks get the same part again, and so do the guesses for their neighbours.
+/// The parts of the option `cache_bytes` for the names; for written bytes, and again for guesses; and for chunks that the
+/// job has read or will read.
 const NAMES_DIVISOR: u64 = 2;
 const DATA_DIVISOR: u64 = 8;
+const CHUNKS_DIVISOR: u64 = 4;
+/// The part of the local disk's free room for further chunks. The job's own files need the rest.
+const DISK_DIVISOR: u64 = 4;
+/// The job can create an inode for so many bytes of the option. One with a few bytes takes about that memory.
+const NEW_NODE_BYTES: u64 = 1 << 10;
 
 /// The users who can enter a job's tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,15 +153,18 @@ impl LoadedJob {
         let top = Node::at(&source.reader, &source.path)?.with_flags(|caller| caller.overrides_own_modes = true);
         let (_, place) = source.reader.find_with_place(&source.path).await?;
         let place = place.ok_or_else(|| MountError::NotADirectory(source.path.clone()))?;
-        let contents = Arc::new(BaseContents::new(top.client().clone(), place, memory / DATA_DIVISOR));
+        let chunk_file = SpillFile::create(options.cache_dir.as_deref())?.within_share(DISK_DIVISOR);
+        let room = ChunkRoom::new(memory / CHUNKS_DIVISOR, Box::new(chunk_file));
+        let contents = Arc::new(BaseContents::new(top.client().clone(), place, room, memory, memory / DATA_DIVISOR));
         let files = PrefetchFiles::new(source.reader.with_deadline(source.prefetch_deadline), source.prefetch);
         pando_rpc::spawn(files.clone().read_into(Arc::clone(&contents)));
 
         let file = spill.file();
         let blocks = Blocks::new(Box::new(spill), (memory / DATA_DIVISOR) as usize);
         let seed = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), source.reader.id());
-        let loader = Loader::new(blocks, source.only_owner, seed);
-        let tree = names::load(&top, loader, source.only_owner.is_some(), memory / NAMES_DIVISOR).await?;
+        let mut loader = Loader::new(blocks, source.only_owner, seed);
+        names::load(&top, &mut loader, source.only_owner.is_some(), memory / NAMES_DIVISOR).await?;
+        let tree = loader.finish((memory / NEW_NODE_BYTES) as usize);
         let entries = tree.node_count() as u64 - 1;
         let state = Arc::new(Mutex::new(TreeState { tree, requests: 0, is_frozen: false, lost_write: None }));
         Ok(Self { state, contents, files, spill: file, entries })
@@ -182,7 +191,7 @@ impl LoadedJob {
         let mounting = move || Ok((Session::new(filesystem, &place, &config)?, MountPoint::new(place)));
         let mounted = joined(tokio::task::spawn_blocking(mounting).await);
         let (session, point) = mounted.map_err(|error| mount_error(at, error))?;
-        kernel.get_or_init(|| session.notifier());
+        kernel.get_or_init(|| Kernel { notifier: session.notifier(), spinner: Spinner::of(&session, options) });
         let served = tokio::task::spawn_blocking(move || session.run());
         Ok(JobMount { job: Arc::clone(self), point, served: Some(served) })
     }
@@ -224,20 +233,29 @@ impl LoadedJob {
         self.state.lock().lost_write
     }
 
-    /// Ends all changes, and gives them to a clone of the base. `maker` has made the clone.
+    /// Returns true if a program has got ENOSPC at the limit for inodes.
+    pub fn has_lacked_inodes(&self) -> bool {
+        self.state.lock().tree.has_lacked_nodes()
+    }
+
+    /// Lets all further changes fail.
+    pub fn freeze(&self) {
+        self.state.lock().is_frozen = true;
+    }
+
+    /// Gives the changes to a clone of the base. `maker` has made the clone. The outcome has no meaning if
+    /// [`change_count`](Self::change_count) rises meanwhile.
     ///
     /// # Errors
     /// The cluster refuses a change, or the local disk fails. The clone then has some of the changes.
     pub async fn store_in(&self, maker: &Client, clone: &Path) -> pando_client::Result<Stored> {
-        self.state.lock().is_frozen = true;
         upload::store(&self.state, maker, clone).await
     }
 
     /// Stores a prefetch file for the next job, if that is of use and allowed. Returns its size. The reads of a job that
     /// has failed replace no file.
     pub async fn store_prefetch_file(&self, has_succeeded: bool) -> u64 {
-        let Some(parts) = self.contents.prefetched.lock().next_file() else { return 0 };
-        self.files.store(parts, has_succeeded).await
+        self.files.store(&self.contents.prefetched, has_succeeded).await
     }
 }
 

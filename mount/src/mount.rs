@@ -227,10 +227,8 @@ impl Mount {
         let crashed = if mounted.aftermath.loss.is_some() { Err(io::Error::other(LOSS_MESSAGE)) } else { Ok(()) };
         kernel.connect(session.notifier());
         mounted.device.get_or_init(|| device);
-        let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
-        if let Some(Ok(device)) = (has_cores && !mounted.options.no_spin).then(|| session.as_fd().try_clone_to_owned())
-        {
-            mounted.spinner.get_or_init(|| Spinner::new(device));
+        if let Some(spinner) = Spinner::of(&session, &mounted.options) {
+            mounted.spinner.get_or_init(|| spinner);
         }
         let abandon = Arc::new(Notify::new());
         let abandoned = Arc::clone(&abandon);

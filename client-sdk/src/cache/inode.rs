@@ -152,10 +152,7 @@ impl Inode<'_> {
                 return self.run_for_metadata(Op::Mkdir(mds::MkdirRequest { caller, target, mode, umask })).await;
             }
             FileKind::Symlink => return Err(Error::posix(Errno::EINVAL)),
-            FileKind::Fifo => mds::FileKind::Fifo,
-            FileKind::Socket => mds::FileKind::Socket,
-            FileKind::CharDevice => mds::FileKind::CharDevice,
-            FileKind::BlockDevice => mds::FileKind::BlockDevice,
+            FileKind::Fifo | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice => kind.to_proto(),
         };
         self.run_for_metadata(Op::Mknod(mds::MknodRequest { caller, target, kind: kind.into(), mode, device, umask }))
             .await

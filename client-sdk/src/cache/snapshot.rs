@@ -141,6 +141,12 @@ impl SnapshotCache {
         self.page_of(client, dir, name)
     }
 
+    pub(crate) fn expect_neighbours(&self, client: &Client, file: &SnapshotPath) {
+        if let Some((dir, _)) = file.split() {
+            self.pages(client, dir, |pages| pages.expect_reads(seen(client, dir)));
+        }
+    }
+
     /// Runs the fetch of a page, or waits for that of another caller.
     async fn fetch_once(&self, key: Key, fetch: impl Future<Output = ()>) {
         self.fetch_of(key).get_or_init(|| fetch).await;

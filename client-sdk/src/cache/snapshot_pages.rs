@@ -133,6 +133,12 @@ impl Pages {
         Some(self.page_up_to(dir, Bound::Excluded(name)).map(|page| page.last_name().clone()).unwrap_or_default())
     }
 
+    /// Lets the next miss in a directory list it, with the bodies.
+    pub fn expect_reads(&mut self, dir: Arc<SeenDir>) {
+        self.missed_dirs.put(dir, ());
+        self.unread_bytes = 0;
+    }
+
     /// Notes that an entry does not suffice for a read. Returns true if the caller should fetch its page again.
     pub fn note_incomplete(&mut self) -> bool {
         self.earn(ENTRY_BYTES);

@@ -36,14 +36,12 @@ pub(crate) struct Directory {
     pub parent: NodeId,
     /// The entries that the base has, in the order of their names. They never change.
     pub base: Vec<Entry>,
-    /// The files among these that the job has fetched.
-    pub fetches: u32,
     changes: Option<Box<Changes>>,
 }
 
 impl Directory {
     pub fn new(parent: NodeId) -> Self {
-        Self { parent, base: Vec::new(), fetches: 0, changes: None }
+        Self { parent, base: Vec::new(), changes: None }
     }
 
     /// Returns the index of a name among the entries of the base.

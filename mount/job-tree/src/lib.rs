@@ -10,15 +10,18 @@
 //! | `node`, `directory`, `xattrs` | the parts of one inode |
 //! | `content`, `blocks` | the bytes that the job has written, in memory or on the disk |
 //! | `plan` | [`plan`]: the steps that give a clone of the snapshot the changes of the job |
-//! | `prefetch` | [`Prefetched`]: the contents that an earlier job has read, and their file |
+//! | `prefetch`, `chunk_room` | [`Prefetched`]: the contents that an earlier job has read, and their file |
+//! | `guesses` | the choice to fetch the neighbours of a file too |
 //!
 //! This crate is internal to Pando: its interface may change in any release.
 
 #![forbid(unsafe_code)]
 
 mod blocks;
+mod chunk_room;
 mod content;
 mod directory;
+mod guesses;
 mod load;
 mod names;
 mod node;
@@ -28,12 +31,13 @@ mod tree;
 mod xattrs;
 
 pub use blocks::{BLOCK_BYTES, Blocks, Disk};
+pub use chunk_room::ChunkRoom;
 pub use load::{Loader, Rest};
 pub use names::{ListedEntry, NewNode, RenameMode};
 pub use node::{Attributes, NodeId};
 pub use plan::{Step, plan};
 pub use prefetch::Prefetched;
-pub use tree::{AttributeChanges, BaseRead, FileChanges, Owner, Tree};
+pub use tree::{AttributeChanges, BaseRead, FileChanges, Owner, Sought, Tree};
 pub use xattrs::XattrChange;
 
 /// The result of a call on a [`Tree`].

@@ -9,6 +9,7 @@ use rustc_hash::FxHashMap;
 use crate::Result;
 use crate::blocks::Blocks;
 use crate::directory::{Directory, Entry};
+use crate::guesses::Guesses;
 use crate::node::{Attributes, BaseName, Body, DIRECTORY_BYTES, FileBody, Node, NodeId};
 use crate::tree::{Owner, Tree};
 use crate::xattrs::Xattrs;
@@ -47,7 +48,16 @@ impl Loader {
     /// Begins a tree. The numbers of its new inodes follow `seed`, which has to differ between jobs. With `only_owner`, all
     /// inodes show that owner.
     pub fn new(blocks: Blocks, only_owner: Option<Owner>, seed: u64) -> Self {
-        let tree = Tree { nodes: FxHashMap::default(), blocks, last_number: seed, only_owner, change_count: 0 };
+        let tree = Tree {
+            nodes: FxHashMap::default(),
+            blocks,
+            last_number: seed,
+            only_owner,
+            change_count: 0,
+            max_nodes: 0,
+            has_lacked_nodes: false,
+            guesses: Guesses::default(),
+        };
         Self { tree, links: FxHashMap::default(), memory_bytes: 0 }
     }
 
@@ -139,8 +149,9 @@ impl Loader {
         Node { attributes, body, xattrs: Xattrs::of(&entry.xattrs), base_name: None, is_changed: false, lookups: 0 }
     }
 
-    /// Returns the tree, after the answers for all rests.
-    pub fn finish(mut self) -> Tree {
+    /// Returns the tree, after the answers for all rests. The job can have so many inodes of its own at one time.
+    pub fn finish(mut self, new_nodes: usize) -> Tree {
+        self.tree.max_nodes = self.tree.nodes.len().saturating_add(new_nodes);
         for directory in self.tree.nodes.values_mut().filter_map(|node| node.directory_mut().ok()) {
             directory.base.shrink_to_fit();
         }

@@ -77,6 +77,12 @@ impl Tree {
         if self.node(dir)?.attributes.links == 0 { Err(Errno::ENOENT) } else { Ok(()) }
     }
 
+    /// Checks that the job can create a further inode.
+    pub fn check_room_for_node(&mut self) -> Result<()> {
+        self.has_lacked_nodes |= self.free_nodes() == 0;
+        if self.free_nodes() == 0 { Err(Errno::ENOSPC) } else { Ok(()) }
+    }
+
     /// Creates an inode in a directory. Without a name, it lives while the kernel has a reference to it.
     pub fn create(&mut self, dir: NodeId, name: Option<&[u8]>, new: &NewNode<'_>, now: i64) -> Result<NodeId> {
         if let Some(name) = name {
@@ -87,6 +93,7 @@ impl Tree {
         if is_device && self.only_owner.is_some() {
             return Err(Errno::EPERM);
         }
+        self.check_room_for_node()?;
         let parent = self.node(dir)?;
         let (xattrs, mut mode) = parent.xattrs.inherited(new.kind, new.mode & 0o7777, new.umask);
         let Owner { uid, mut gid } = self.only_owner.unwrap_or(new.owner);

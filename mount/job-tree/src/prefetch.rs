@@ -16,6 +16,8 @@ use pando_proto::mds::ContentId;
 use rustc_hash::FxHashMap;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
+use crate::chunk_room::{ChunkRoom, Kept};
+
 /// The size of a chunk, except for the last one of a file.
 pub const CHUNK_BYTES: u64 = 128 << 10;
 const MAGIC: &[u8; 8] = b"pandopf1";
@@ -23,8 +25,10 @@ const MAGIC: &[u8; 8] = b"pandopf1";
 pub const HEADER_BYTES: usize = 12;
 const KEY_BYTES: usize = 40;
 const ROW_BYTES: usize = KEY_BYTES + 16;
-/// The memory of a chunk beside its bytes.
-const CHUNK_OVERHEAD_BYTES: u64 = 256;
+/// The least size with which a chunk counts. It limits the number of chunks, whose keys are all in memory.
+const MIN_COUNTED_BYTES: u64 = 4096;
+/// A job ignores a file whose table takes more than this part of the limit.
+const TABLE_DIVISOR: u64 = 8;
 /// A job stores a new file if more than one of so many chunks was missing.
 const MISS_DIVISOR: usize = 10;
 
@@ -51,8 +55,8 @@ impl ChunkKey {
         (self.range().end - self.range().start) as usize
     }
 
-    fn memory_bytes(&self) -> u64 {
-        self.length() as u64 + CHUNK_OVERHEAD_BYTES
+    fn counted_bytes(&self) -> u64 {
+        (self.length() as u64).max(MIN_COUNTED_BYTES)
     }
 
     fn encode(&self, buffer: &mut Vec<u8>) {
@@ -89,7 +93,8 @@ pub enum Lookup {
 #[derive(Debug)]
 struct Chunk {
     /// `None` while the chunk is coming.
-    data: Option<Bytes>,
+    data: Option<Kept>,
+    checksum: u128,
     was_read: bool,
 }
 
@@ -99,24 +104,34 @@ enum Reading {
     Header,
     /// The number of rows.
     Table(usize),
-    /// The chunks that have not arrived, with their checksums.
-    Chunks(VecDeque<(ChunkKey, u128)>),
+    /// The chunks that have not arrived.
+    Chunks(VecDeque<ChunkKey>),
     Ended,
 }
 
-/// The chunks in memory. They take at most twice the limit: once for the prefetch file, and once for the misses.
-#[derive(Debug)]
+/// The prefetch file for the next job.
+#[derive(Debug, PartialEq, Eq)]
+pub struct NextFile {
+    /// Its size.
+    pub size: u64,
+    /// The bytes that come before the chunks.
+    first: Bytes,
+    chunks: VecDeque<ChunkKey>,
+}
+
+/// The chunks of a job. The limit holds once for the prefetch file, and once for the misses.
 pub struct Prefetched {
     /// The cluster and its last loss. Content ids are comparable only within one scope (R137).
     scope: Vec<u8>,
     limit_bytes: u64,
+    room: ChunkRoom,
     chunks: FxHashMap<ChunkKey, Chunk>,
     reading: Reading,
     /// The bytes of the file that are not parsed yet.
     unparsed: BytesMut,
-    /// The memory of the chunks that the file has promised.
+    /// The counted bytes of the chunks that the file has promised.
     promised_bytes: u64,
-    /// The chunks for the next file, their memory, and the number of those that this file has lacked.
+    /// The chunks for the next file, their counted bytes, and the number of those that this file has lacked.
     read: Vec<ChunkKey>,
     read_bytes: u64,
     misses: usize,
@@ -126,10 +141,11 @@ pub struct Prefetched {
 
 impl Prefetched {
     /// Returns a store that waits for a prefetch file, until [`end_file`](Self::end_file).
-    pub fn new(scope: Vec<u8>, limit_bytes: u64) -> Self {
+    pub fn new(scope: Vec<u8>, limit_bytes: u64, room: ChunkRoom) -> Self {
         Self {
             scope,
             limit_bytes,
+            room,
             chunks: FxHashMap::default(),
             reading: Reading::Header,
             unparsed: BytesMut::new(),
@@ -147,7 +163,7 @@ impl Prefetched {
             let length = match &self.reading {
                 Reading::Header => HEADER_BYTES,
                 Reading::Table(rows) => rows * ROW_BYTES,
-                Reading::Chunks(rows) if !rows.is_empty() => rows[0].0.length(),
+                Reading::Chunks(rows) if !rows.is_empty() && !self.room.is_full => rows[0].length(),
                 Reading::Chunks(_) | Reading::Ended => {
                     self.end_file();
                     return false;
@@ -173,28 +189,35 @@ impl Prefetched {
             Reading::Header => {
                 let is_known = part.split_to(MAGIC.len()) == MAGIC[..];
                 let rows = part.get_u32_le();
-                let fits = u64::from(rows) * CHUNK_OVERHEAD_BYTES <= self.limit_bytes;
+                let fits = u64::from(rows) * ROW_BYTES as u64 <= self.limit_bytes / TABLE_DIVISOR;
                 self.reading = if is_known && fits { Reading::Table(rows as usize) } else { Reading::Ended };
             }
             Reading::Table(_) => {
                 let mut rows = VecDeque::new();
                 while part.has_remaining() {
                     let key = ChunkKey::decode(&mut part);
-                    if self.promised_bytes + key.memory_bytes() > self.limit_bytes {
+                    if self.promised_bytes + key.counted_bytes() > self.limit_bytes {
                         break;
                     }
-                    self.promised_bytes += key.memory_bytes();
-                    self.chunks.entry(key).or_insert(Chunk { data: None, was_read: false });
-                    rows.push_back((key, part.get_u128_le()));
+                    self.promised_bytes += key.counted_bytes();
+                    let checksum = part.get_u128_le();
+                    self.chunks.entry(key).or_insert(Chunk { data: None, checksum, was_read: false });
+                    rows.push_back(key);
                 }
                 self.reading = Reading::Chunks(rows);
             }
             Reading::Chunks(rows) => {
-                if let Some((key, checksum)) = rows.pop_front()
-                    && key.checksum(&self.scope, &part) == checksum
-                    && let Some(chunk) = self.chunks.get_mut(&key)
-                {
-                    chunk.data = Some(part);
+                let Some(key) = rows.pop_front() else { return };
+                let Some(chunk) = self.chunks.get_mut(&key).filter(|chunk| chunk.data.is_none()) else { return };
+                if key.checksum(&self.scope, &part) == chunk.checksum {
+                    chunk.data = self.room.keep(part);
+                }
+                if chunk.data.is_none() {
+                    self.chunks.remove(&key);
+                }
+                // A file is not wasteful only because this machine has no room for it.
+                if self.room.is_full {
+                    self.promised_bytes -= rows.iter().chain([&key]).map(ChunkKey::counted_bytes).sum::<u64>();
                 }
             }
             Reading::Ended => {}
@@ -210,39 +233,51 @@ impl Prefetched {
 
     /// Looks for a chunk that a program reads.
     pub fn get(&mut self, key: ChunkKey) -> Lookup {
-        match self.chunks.get_mut(&key) {
-            Some(Chunk { data: Some(data), was_read }) => {
-                let found = Lookup::Found(data.clone());
-                if !std::mem::replace(was_read, true) {
+        let data = self.data_of(key);
+        match (self.chunks.get_mut(&key), data) {
+            (Some(chunk), Some(data)) => {
+                if !std::mem::replace(&mut chunk.was_read, true) {
                     self.reused_bytes += key.length() as u64;
                     self.note_read(key);
                 }
-                found
+                Lookup::Found(data)
             }
-            Some(_) => Lookup::Coming,
-            None if matches!(self.reading, Reading::Header | Reading::Table(_)) => Lookup::Coming,
-            None => Lookup::Missing,
+            (Some(Chunk { data: None, .. }), _) => Lookup::Coming,
+            (None, _) if matches!(self.reading, Reading::Header | Reading::Table(_)) => Lookup::Coming,
+            _ => Lookup::Missing,
         }
     }
 
+    fn data_of(&self, key: ChunkKey) -> Option<Bytes> {
+        let chunk = self.chunks.get(&key)?;
+        self.room.read(chunk.data.as_ref()?, key.length(), |data| key.checksum(&self.scope, data) == chunk.checksum)
+    }
+
     /// Returns true if the next prefetch file has room for a chunk.
-    pub fn has_room_for(&self, key: ChunkKey) -> bool {
-        self.read_bytes + key.memory_bytes() <= self.limit_bytes
+    fn has_room_for(&self, key: ChunkKey) -> bool {
+        self.read_bytes + key.counted_bytes() <= self.limit_bytes
+    }
+
+    /// Returns true if a chunk that is missing would be kept.
+    pub fn wants(&self, key: ChunkKey) -> bool {
+        self.has_room_for(key) && !self.room.is_full
     }
 
     /// Keeps a chunk that was missing, if there is room.
     pub fn add_fetched(&mut self, key: ChunkKey, data: &[u8]) {
-        if self.has_room_for(key) && data.len() == key.length() && !self.chunks.contains_key(&key) {
-            // The copy does not keep a whole answer of the cluster alive.
-            self.chunks.insert(key, Chunk { data: Some(Bytes::copy_from_slice(data)), was_read: true });
-            self.misses += 1;
-            self.note_read(key);
+        if !self.wants(key) || data.len() != key.length() || self.chunks.contains_key(&key) {
+            return;
         }
+        // The copy does not keep a whole answer of the cluster alive.
+        let Some(kept) = self.room.keep(Bytes::copy_from_slice(data)) else { return };
+        self.chunks.insert(key, Chunk { data: Some(kept), checksum: key.checksum(&self.scope, data), was_read: true });
+        self.misses += 1;
+        self.note_read(key);
     }
 
     fn note_read(&mut self, key: ChunkKey) {
         if self.has_room_for(key) {
-            self.read_bytes += key.memory_bytes();
+            self.read_bytes += key.counted_bytes();
             self.read.push(key);
         }
     }
@@ -252,20 +287,35 @@ impl Prefetched {
         self.reused_bytes
     }
 
-    /// Returns the parts of the prefetch file for the next job, unless that of this one was good enough.
-    pub fn next_file(&self) -> Option<Vec<Bytes>> {
+    /// Returns the prefetch file for the next job, unless that of this one was good enough.
+    pub fn next_file(&self) -> Option<NextFile> {
         let has_missed = self.misses * MISS_DIVISOR > self.read.len();
         let was_wasteful = self.promised_bytes > 2 * self.read_bytes;
         if !has_missed && !was_wasteful {
             return None;
         }
-        let chunks = Vec::from_iter(self.read.iter().filter_map(|key| Some((key, self.chunks[key].data.clone()?))));
         let mut table = MAGIC.to_vec();
-        table.put_u32_le(chunks.len() as u32);
-        for (key, data) in &chunks {
+        table.put_u32_le(self.read.len() as u32);
+        for key in &self.read {
             key.encode(&mut table);
-            table.put_u128_le(key.checksum(&self.scope, data));
+            table.put_u128_le(self.chunks[key].checksum);
         }
-        Some([table.into()].into_iter().chain(chunks.into_iter().map(|(_, data)| data)).collect())
+        let size = table.len() as u64 + self.read.iter().map(|key| key.length() as u64).sum::<u64>();
+        Some(NextFile { size, first: table.into(), chunks: self.read.clone().into() })
+    }
+
+    /// Takes the next so many bytes of that file, or its last ones. Returns `None` at its end.
+    pub fn next_piece(&self, file: &mut NextFile, length: usize) -> Option<Bytes> {
+        let mut piece = Vec::with_capacity(length.min(file.size as usize));
+        loop {
+            piece.put(file.first.split_to(file.first.len().min(length - piece.len())));
+            if piece.len() == length {
+                break;
+            }
+            let Some(key) = file.chunks.pop_front() else { break };
+            // The checksum exposes a chunk that the local disk has lost.
+            file.first = self.data_of(key).unwrap_or_else(|| vec![0; key.length()].into());
+        }
+        (!piece.is_empty()).then(|| piece.into())
     }
 }

@@ -9,14 +9,12 @@ use rustc_hash::FxHashMap;
 
 use crate::Result;
 use crate::blocks::Blocks;
+use crate::guesses::Guesses;
 use crate::node::{Attributes, BaseName, Body, Node, NodeId};
 use crate::xattrs::{self, XattrChange};
 
 /// The largest size of a file, as in the cluster.
 const MAX_FILE_BYTES: u64 = 1 << 50;
-/// A job guesses in a directory when it has fetched one of so many entries. One guess brings at most these many.
-const GUESS_DIVISOR: usize = 8;
-const MAX_GUESSED_ENTRIES: usize = pando_proto::snapshots::MAX_PAGE_ENTRIES;
 
 /// A user and a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,6 +47,15 @@ pub struct BaseRead {
     pub range: Range<u64>,
 }
 
+/// The answer to `SEEK_DATA` or `SEEK_HOLE`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sought {
+    /// The offset, or ENXIO.
+    pub offset: Result<u64>,
+    /// The answer rests on a hole, so bytes that the tree has not got yet would change it.
+    pub shows_hole: bool,
+}
+
 /// The difference between a file and its bytes in the base.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileChanges {
@@ -69,6 +76,10 @@ pub struct Tree {
     /// Set if the job acts as one user in the cluster, who then owns everything.
     pub(crate) only_owner: Option<Owner>,
     pub(crate) change_count: u64,
+    /// The number of inodes at which a creation fails, and whether one has.
+    pub(crate) max_nodes: usize,
+    pub(crate) has_lacked_nodes: bool,
+    pub(crate) guesses: Guesses,
 }
 
 impl Tree {
@@ -89,6 +100,16 @@ impl Tree {
     /// Returns the number of inodes.
     pub fn node_count(&self) -> usize {
         self.nodes.len()
+    }
+
+    /// Returns the number of inodes that the job can still create.
+    pub fn free_nodes(&self) -> usize {
+        self.max_nodes.saturating_sub(self.nodes.len())
+    }
+
+    /// Returns true if a creation has failed for lack of these.
+    pub fn has_lacked_nodes(&self) -> bool {
+        self.has_lacked_nodes
     }
 
     /// Returns a number that each change raises.
@@ -141,13 +162,11 @@ impl Tree {
         self.path_of(self.node(id)?.base_name.ok_or(Errno::ENOENT)?, |_| None)
     }
 
-    /// Notes the first fetch for a file of the base. Returns true if the job has needed so many files of its directory that
-    /// the others are worth fetching too. A build reads one or two files of most directories.
+    /// Notes the first fetch for a file of the base. Returns true if its neighbours are worth fetching too.
     pub fn note_fetch(&mut self, id: NodeId) -> Result<bool> {
         let dir = self.node(id)?.base_name.ok_or(Errno::ENOENT)?.dir;
-        let directory = self.nodes.get_mut(&dir).ok_or(Errno::ESTALE)?.directory_mut()?;
-        directory.fetches = directory.fetches.saturating_add(1);
-        Ok(directory.fetches as usize > 1 + directory.base.len().min(MAX_GUESSED_ENTRIES) / GUESS_DIVISOR)
+        let entries = self.node(dir)?.directory()?.base.len();
+        Ok(self.guesses.note_fetch(dir, entries))
     }
 
     /// Returns the path of a name of the base. `moved` gives the path of a directory that has left its place.
@@ -269,16 +288,20 @@ impl Tree {
     }
 
     /// Does as lseek(2) with `SEEK_DATA`, or else with `SEEK_HOLE`. The holes of the base count as data.
-    pub fn seek(&self, id: NodeId, offset: u64, seeks_data: bool) -> Result<u64> {
+    pub fn seek(&self, id: NodeId, offset: u64, seeks_data: bool) -> Result<Sought> {
         let node = self.node(id)?;
         let size = node.attributes.size;
-        match (&node.file()?.changed, seeks_data) {
+        let without_holes = match seeks_data {
             _ if offset >= size => Err(Errno::ENXIO),
-            (None, true) => Ok(offset),
-            (None, false) => Ok(size),
-            (Some(content), true) => content.next_data(offset).ok_or(Errno::ENXIO),
-            (Some(content), false) => Ok(content.next_hole(offset).min(size)),
-        }
+            true => Ok(offset),
+            false => Ok(size),
+        };
+        let found = match &node.file()?.changed {
+            Some(content) if offset < size && seeks_data => content.next_data(offset).ok_or(Errno::ENXIO),
+            Some(content) if offset < size => Ok(content.next_hole(offset).min(size)),
+            _ => without_holes,
+        };
+        Ok(Sought { offset: found, shows_hole: found != without_holes })
     }
 
     /// Returns the changes of a file's bytes, if it has any.

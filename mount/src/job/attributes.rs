@@ -3,11 +3,12 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use fuser::{Errno, FileAttr, FileType, INodeNo, TimeOrNow};
+use pando_client::internal::file_kind_of;
 use pando_job_tree::{NodeId, Tree};
 use pando_proto::mds::FileKind;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::requests::convert::{BLOCK_BYTES, PREFERRED_IO_BYTES};
+use crate::requests::convert::{self, BLOCK_BYTES, PREFERRED_IO_BYTES};
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 /// The permissions that a hidden top directory does not show.
@@ -36,26 +37,7 @@ fn time(nanos: i64) -> SystemTime {
 }
 
 pub fn file_type(kind: FileKind) -> FileType {
-    match kind {
-        FileKind::File | FileKind::Unspecified => FileType::RegularFile,
-        FileKind::Directory => FileType::Directory,
-        FileKind::Symlink => FileType::Symlink,
-        FileKind::Fifo => FileType::NamedPipe,
-        FileKind::Socket => FileType::Socket,
-        FileKind::CharDevice => FileType::CharDevice,
-        FileKind::BlockDevice => FileType::BlockDevice,
-    }
-}
-
-/// Returns the kind in the mode of mknod(2).
-pub fn file_kind(mode: u32) -> FileKind {
-    match mode & libc::S_IFMT {
-        libc::S_IFIFO => FileKind::Fifo,
-        libc::S_IFSOCK => FileKind::Socket,
-        libc::S_IFCHR => FileKind::CharDevice,
-        libc::S_IFBLK => FileKind::BlockDevice,
-        _ => FileKind::File,
-    }
+    file_kind_of(kind).map_or(FileType::RegularFile, convert::file_type)
 }
 
 /// Returns the attributes of an inode. With `hides_top`, only its owner may enter the top directory.

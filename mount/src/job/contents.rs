@@ -8,10 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use lru::LruCache;
-use pando_client::internal::{place_below, snapshot_caches};
+use pando_client::internal::{expect_neighbours, place_below, snapshot_caches};
 use pando_client::{Client, Errno, Error, Reason, SnapshotCache, SnapshotFile, SnapshotPath};
 use pando_job_tree::prefetch::{ChunkKey, Lookup};
-use pando_job_tree::{BaseRead, Prefetched};
+use pando_job_tree::{BaseRead, ChunkRoom, Prefetched};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -55,19 +55,19 @@ fn joined(mut parts: Vec<Bytes>) -> Bytes {
 }
 
 impl BaseContents {
-    /// `limit_bytes` holds for the prefetch file, for the chunks that it lacks, and for the guesses.
-    pub fn new(client: Client, top: SnapshotPath, limit_bytes: u64) -> Self {
+    /// `file_bytes` is the limit of a prefetch file, and `guess_bytes` the memory for guesses and for reads ahead.
+    pub fn new(client: Client, top: SnapshotPath, room: ChunkRoom, file_bytes: u64, guess_bytes: u64) -> Self {
         let map = client.map();
         let scope = [&map.cluster_id[..], &map.last_loss().to_le_bytes()].concat();
-        let [exact, guessing] = snapshot_caches(limit_bytes / 2);
-        guessing.enable(limit_bytes / 2);
+        let [exact, guessing] = snapshot_caches(guess_bytes / 2);
+        guessing.enable(guess_bytes / 2);
         Self {
             client,
             top,
             exact,
             guessing,
             open: Mutex::new(LruCache::new(OPEN_FILES)),
-            prefetched: Mutex::new(Prefetched::new(scope, limit_bytes)),
+            prefetched: Mutex::new(Prefetched::new(scope, file_bytes, room)),
             arrived: Notify::new(),
             failure: watch::Sender::new(None),
             fetched_bytes: AtomicU64::new(0),
@@ -79,7 +79,7 @@ impl BaseContents {
         self.client.map().allows_acls()
     }
 
-    /// Returns the bytes if all of them are in memory.
+    /// Returns the bytes if all of them are on this machine.
     pub fn read_at_once(&self, read: &BaseRead) -> Option<Bytes> {
         let mut prefetched = self.prefetched.lock();
         let part = |key| match prefetched.get(key) {
@@ -113,7 +113,7 @@ impl BaseContents {
             let whole = key.range();
             let part = if let Some(chunk) = self.await_chunk(key).await {
                 part_of(key, &chunk, &read.range)
-            } else if self.prefetched.lock().has_room_for(key) {
+            } else if self.prefetched.lock().wants(key) {
                 let chunk = self.fetch(file, whole).await?;
                 self.prefetched.lock().add_fetched(key, &chunk);
                 part_of(key, &chunk, &read.range)
@@ -125,7 +125,7 @@ impl BaseContents {
         Ok(joined(parts))
     }
 
-    /// Returns a chunk if it is in memory, or if the prefetch file brings it.
+    /// Returns a chunk if it is on this machine, or if the prefetch file brings it.
     async fn await_chunk(&self, key: ChunkKey) -> Option<Bytes> {
         loop {
             let arrived = self.arrived.notified();
@@ -147,8 +147,14 @@ impl BaseContents {
         let file = match open {
             Some(file) => file,
             None => {
-                let cache = if note_fetch() { &self.guessing } else { &self.exact };
-                Arc::new(cache.open(&self.client, &place_below(&self.top, path)).await?)
+                let place = place_below(&self.top, path);
+                let cache = if note_fetch() {
+                    expect_neighbours(&self.guessing, &self.client, &place);
+                    &self.guessing
+                } else {
+                    &self.exact
+                };
+                Arc::new(cache.open(&self.client, &place).await?)
             }
         };
         if range.end < file.size() {

@@ -18,7 +18,8 @@ use fuser::{
     ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, TimeOrNow,
     WriteFlags,
 };
-use pando_job_tree::{AttributeChanges, NewNode, NodeId, Owner, RenameMode, Tree, XattrChange};
+use pando_client::internal::kind_in_message;
+use pando_job_tree::{AttributeChanges, NewNode, NodeId, Owner, RenameMode, Sought, Tree, XattrChange};
 use pando_proto::MAX_NAME_BYTES;
 use pando_proto::acl::XATTRS;
 use pando_proto::mds::{FileKind, XattrMode};
@@ -27,12 +28,13 @@ use rustix::thread::CapabilitySet;
 use tokio::runtime::Handle;
 
 use super::LoadedJob;
-use super::attributes::{self, errno, file_kind, file_type, nanos, now};
+use super::attributes::{self, errno, file_type, nanos, now};
 use super::contents::BaseFile;
 use crate::Result;
 use crate::requests::answers::{answer, data, empty, xattr};
 use crate::requests::caller::Processes;
-use crate::requests::convert::{ABSENT, GENERATION};
+use crate::requests::convert::{self, ABSENT, GENERATION};
+use crate::requests::spin::{SpinGuard, Spinner};
 use crate::snapshots::unopened::{IS_SAFE_FOR_FILES, NO_HANDLE};
 
 /// The time for which the kernel keeps what it has got.
@@ -44,10 +46,16 @@ const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_KEEP_CACHE.union(FopenFlags::FO
 
 type TreeResult<T> = pando_job_tree::Result<T>;
 
+/// The handles that exist only when the tree is mounted.
+pub struct Kernel {
+    pub notifier: Notifier,
+    pub spinner: Option<Spinner>,
+}
+
 pub struct JobFilesystem {
     job: Arc<LoadedJob>,
     runtime: Handle,
-    kernel: Arc<OnceLock<Notifier>>,
+    kernel: Arc<OnceLock<Kernel>>,
     has_acls: bool,
     hides_top: bool,
     /// The kernel works without opens of files, and without those of directories.
@@ -76,9 +84,14 @@ fn created(reply: ReplyCreate) -> impl FnOnce(Result<FileAttr>) {
 
 impl JobFilesystem {
     /// The present runtime fetches the bytes of the base. The caller sets `kernel` before the session runs.
-    pub fn new(job: Arc<LoadedJob>, kernel: Arc<OnceLock<Notifier>>, hides_top: bool) -> Self {
+    pub fn new(job: Arc<LoadedJob>, kernel: Arc<OnceLock<Kernel>>, hides_top: bool) -> Self {
         let has_acls = job.contents.has_acls();
         Self { has_acls, job, runtime: Handle::current(), kernel, hides_top, skips_opens: [false; 2] }
+    }
+
+    /// Returns a guard for a quick request, which a busy program follows with another one.
+    fn spin_afterwards(&self) -> Option<SpinGuard<'_>> {
+        self.kernel.get()?.spinner.as_ref().map(Spinner::after_request)
     }
 
     /// Counts a request, and runs it.
@@ -156,6 +169,7 @@ impl Filesystem for JobFilesystem {
     }
 
     fn lookup(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let _spin = self.spin_afterwards();
         entry(reply)(self.look(|tree| match tree.lookup(id(dir), name.as_bytes())? {
             Some(node) => self.remembered(tree, node),
             None => Ok(ABSENT),
@@ -163,6 +177,7 @@ impl Filesystem for JobFilesystem {
     }
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+        let _spin = self.spin_afterwards();
         attr(reply)(self.look(|tree| attributes::of(tree, id(ino), self.hides_top)));
     }
 
@@ -185,6 +200,7 @@ impl Filesystem for JobFilesystem {
         clears_setuid: bool,
         reply: ReplyAttr,
     ) {
+        let _spin = self.spin_afterwards();
         attr(reply)(self.change(|tree, now| {
             let mode = mode.map(|mode| attributes::stored_mode(tree, id(ino), mode, self.hides_top));
             let [atime, mtime] = [atime, mtime].map(|time| time.map(|time| nanos(time, now)));
@@ -208,7 +224,8 @@ impl Filesystem for JobFilesystem {
         owner: fuser::Owner,
         reply: ReplyEntry,
     ) {
-        let new = NewNode { device, ..new_node(file_kind(mode), mode, umask, owner) };
+        let Some(kind) = convert::file_kind(mode) else { return reply.error(Errno::EINVAL) };
+        let new = NewNode { device, ..new_node(kind_in_message(kind), mode, umask, owner) };
         entry(reply)(self.create_node(dir, Some(name), &new));
     }
 
@@ -222,10 +239,12 @@ impl Filesystem for JobFilesystem {
         owner: fuser::Owner,
         reply: ReplyEntry,
     ) {
+        let _spin = self.spin_afterwards();
         entry(reply)(self.create_node(dir, Some(name), &new_node(FileKind::Directory, mode, umask, owner)));
     }
 
     fn symlink(&self, _: &Request, dir: INodeNo, name: &OsStr, to: &Path, owner: fuser::Owner, reply: ReplyEntry) {
+        let _spin = self.spin_afterwards();
         let new = NewNode { link_target: to.as_os_str().as_bytes(), ..new_node(FileKind::Symlink, 0o777, 0, owner) };
         entry(reply)(self.create_node(dir, Some(name), &new));
     }
@@ -242,6 +261,7 @@ impl Filesystem for JobFilesystem {
         owner: fuser::Owner,
         reply: ReplyCreate,
     ) {
+        let _spin = self.spin_afterwards();
         created(reply)(self.create_node(dir, Some(name), &new_node(FileKind::File, mode, umask, owner)));
     }
 
@@ -260,6 +280,7 @@ impl Filesystem for JobFilesystem {
     }
 
     fn link(&self, _: &Request, ino: INodeNo, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let _spin = self.spin_afterwards();
         entry(reply)(self.change(|tree, now| {
             tree.link(id(ino), id(dir), name.as_bytes(), now)?;
             self.remembered(tree, id(ino))
@@ -267,10 +288,12 @@ impl Filesystem for JobFilesystem {
     }
 
     fn unlink(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let _spin = self.spin_afterwards();
         empty(reply)(self.change(|tree, now| tree.remove(id(dir), name.as_bytes(), false, now)));
     }
 
     fn rmdir(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let _spin = self.spin_afterwards();
         empty(reply)(self.change(|tree, now| tree.remove(id(dir), name.as_bytes(), true, now)));
     }
 
@@ -285,6 +308,7 @@ impl Filesystem for JobFilesystem {
         whiteout: Option<fuser::Owner>,
         reply: ReplyEmpty,
     ) {
+        let _spin = self.spin_afterwards();
         let mode = match flags - RenameFlags::RENAME_WHITEOUT {
             RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
             RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
@@ -292,6 +316,9 @@ impl Filesystem for JobFilesystem {
             _ => return reply.error(Errno::EINVAL),
         };
         empty(reply)(self.change(|tree, now| {
+            if whiteout.is_some() {
+                tree.check_room_for_node()?;
+            }
             tree.rename((id(dir), from.as_bytes()), (id(new_dir), to.as_bytes()), mode, now)?;
             if let Some(owner) = whiteout {
                 tree.create(id(dir), Some(from.as_bytes()), &new_node(FileKind::CharDevice, 0, 0, owner), now)?;
@@ -322,6 +349,7 @@ impl Filesystem for JobFilesystem {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
+        let spin = self.spin_afterwards();
         let node = id(ino);
         let range = offset..offset.saturating_add(size.into());
         let needed = match self.look(|tree| tree.base_read(node, &range)) {
@@ -332,6 +360,8 @@ impl Filesystem for JobFilesystem {
         if let Some(base) = self.job.contents.read_at_once(&needed) {
             return data(reply)(complete_read(&self.job, node, &range, base));
         }
+        // The program waits for the cluster now, and the runtime needs the core.
+        spin.into_iter().for_each(SpinGuard::cancel);
         let job = Arc::clone(&self.job);
         let reading = async move {
             let path = job.state.lock().tree.base_path(node).map_err(errno)?;
@@ -358,6 +388,7 @@ impl Filesystem for JobFilesystem {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
+        let _spin = self.spin_afterwards();
         let written = if kind.contains(WriteFlags::FUSE_WRITE_CACHE) {
             let outcome = self.change(|tree, now| tree.write_back(id(ino), offset, data, now));
             if let Err(errno) = outcome {
@@ -392,20 +423,22 @@ impl Filesystem for JobFilesystem {
     }
 
     fn lseek(&self, _: &Request, ino: INodeNo, _: FileHandle, offset: i64, whence: i32, reply: ReplyLseek) {
-        let seek = move |tree: &Tree| tree.seek(id(ino), offset.cast_unsigned(), whence == libc::SEEK_DATA);
-        let answer = answer!(reply, |found| reply.offset(u64::cast_signed(found)));
-        let without_holes = self.look(|tree| {
-            let (found, size) = (seek(tree), tree.attributes(id(ino))?.0.size);
-            Ok((found == Ok(if whence == libc::SEEK_DATA { offset.cast_unsigned() } else { size })).then_some(found))
-        });
-        if let Ok(Some(found)) = without_holes {
-            return answer(found.map_err(errno));
+        let seek = move |tree: &mut Tree| tree.seek(id(ino), offset.cast_unsigned(), whence == libc::SEEK_DATA);
+        let answer = move |sought: Result<Sought>| {
+            answer!(reply, |found| reply.offset(u64::cast_signed(found)))(
+                sought.and_then(|it| it.offset.map_err(errno)),
+            );
+        };
+        let sought = self.look(seek);
+        if !sought.is_ok_and(|sought| sought.shows_hole) {
+            return answer(sought);
         }
         // A mapping may have filled the hole. The kernel writes such pages when it drops them, and waits for this thread.
-        let (job, kernel) = (Arc::clone(&self.job), Arc::clone(&self.kernel));
+        let job = Arc::clone(&self.job);
+        let kernel = Arc::clone(&self.kernel);
         self.runtime.spawn_blocking(move || {
-            let _ = kernel.wait().inval_inode(ino, offset, 0);
-            answer(seek(&job.state.lock().tree).map_err(errno));
+            let _ = kernel.wait().notifier.inval_inode(ino, offset, 0);
+            answer(seek(&mut job.state.lock().tree).map_err(errno));
         });
     }
 
@@ -438,6 +471,7 @@ impl Filesystem for JobFilesystem {
     }
 
     fn readdirplus(&self, _: &Request, dir: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectoryPlus) {
+        let _spin = self.spin_afterwards();
         let listed = self.look(|tree| {
             let mut shown = Vec::new();
             for entry in tree.list(id(dir), offset)? {
@@ -465,14 +499,13 @@ impl Filesystem for JobFilesystem {
         let Ok(disk) = rustix::fs::fstatvfs(&*self.job.spill) else { return reply.error(Errno::EIO) };
         let unit = disk.f_frsize as u32;
         // The job's inodes take none of the disk's.
-        let free_inodes = u32::MAX.into();
-        let inodes = free_inodes + self.look(|tree| Ok(tree.node_count() as u64)).unwrap_or(0);
+        let [used, free] = self.look(|tree| Ok([tree.node_count(), tree.free_nodes()])).unwrap_or_default();
         reply.statfs(
             disk.f_blocks,
             disk.f_bfree,
             disk.f_bavail,
-            inodes,
-            free_inodes,
+            used.saturating_add(free) as u64,
+            free as u64,
             unit,
             MAX_NAME_BYTES as u32,
             unit,
@@ -480,6 +513,7 @@ impl Filesystem for JobFilesystem {
     }
 
     fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let _spin = self.spin_afterwards();
         let name = name.as_bytes();
         let found = self.look(|tree| Ok(tree.xattrs(id(ino))?.iter().find(|it| it.name == name).cloned()));
         let value = self.check_supported(name).and(found).and_then(|found| found.ok_or(Errno::ENODATA));

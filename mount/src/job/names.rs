@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pando_client::Error;
 use pando_client::internal::Node;
-use pando_job_tree::{Loader, Rest, Tree};
+use pando_job_tree::{Loader, Rest};
 use pando_proto::Reason;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
@@ -39,8 +39,8 @@ async fn list(top: &Node, rest: Rest, takes_ownership: bool) -> Result<(Rest, Li
     }
 }
 
-/// Returns the tree below a directory in a snapshot, unless it needs more than so much memory.
-pub async fn load(top: &Node, mut loader: Loader, takes_ownership: bool, limit_bytes: u64) -> Result<Tree, MountError> {
+/// Loads the tree below a directory in a snapshot, unless it needs more than so much memory.
+pub async fn load(top: &Node, loader: &mut Loader, takes_ownership: bool, limit_bytes: u64) -> Result<(), MountError> {
     let mut walk = ParallelWalk::new(PARALLEL_REQUESTS, vec![Rest::of_top()], |rest| list(top, rest, takes_ownership));
     while let Some(listed) = walk.next().await {
         let (rest, answer) = listed?;
@@ -49,5 +49,5 @@ pub async fn load(top: &Node, mut loader: Loader, takes_ownership: bool, limit_b
             return Err(MountError::TooManyNames);
         }
     }
-    Ok(loader.finish())
+    Ok(())
 }

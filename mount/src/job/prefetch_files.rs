@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_client::internal::uid_of;
 use pando_client::{Client, DirEntry, Errno, Metadata, OpenOptions, PutOptions, ReadDirOptions, Result};
-use pando_job_tree::prefetch::HEADER_BYTES;
+use pando_job_tree::Prefetched;
+use pando_job_tree::prefetch::{HEADER_BYTES, NextFile};
+use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::contents::BaseContents;
@@ -135,16 +136,22 @@ impl PrefetchFiles {
     }
 
     /// Stores the file of this job, and returns its size. A job that may not write there stores none.
-    pub async fn store(&self, parts: Vec<Bytes>, may_replace: bool) -> u64 {
+    pub async fn store(&self, prefetched: &Mutex<Prefetched>, may_replace: bool) -> u64 {
+        let Some(next) = prefetched.lock().next_file() else { return 0 };
         let Some(base) = self.choice.bases.first() else { return 0 };
         let Some(dir) = self.directory(base) else { return 0 };
-        self.store_in(&dir, base, parts, may_replace).await.unwrap_or_else(|error| {
+        let storing = async {
+            let has_place = self.make_place(&dir, base, may_replace).await?;
+            if has_place { self.write(&dir, &self.own_name(base), prefetched, next).await } else { Ok(0) }
+        };
+        storing.await.unwrap_or_else(|error| {
             tracing::debug!(%error, "the job stores no prefetch file");
             0
         })
     }
 
-    async fn store_in(&self, dir: &Path, base: &Path, parts: Vec<Bytes>, may_replace: bool) -> Result<u64> {
+    /// Creates the directory, and removes old files there. Returns false if the file of this command has to stay.
+    async fn make_place(&self, dir: &Path, base: &Path, may_replace: bool) -> Result<bool> {
         match self.client.create_dir_with_mode(dir, DIRECTORY_MODE).await {
             Err(error) if error.errno() != Errno::EEXIST => return Err(error),
             _ => {}
@@ -155,7 +162,7 @@ impl PrefetchFiles {
         for entry in self.list(dir).await? {
             if entry.name() == own_name.as_bytes() {
                 if !may_replace {
-                    return Ok(0);
+                    return Ok(false);
                 }
                 continue;
             }
@@ -166,25 +173,18 @@ impl PrefetchFiles {
                 let _ = self.client.remove_file(dir.join(entry.file_name())).await;
             }
         }
-        self.write(dir, &own_name, parts).await
+        Ok(true)
     }
 
     /// Writes a file that gets its name when it is complete.
-    async fn write(&self, dir: &Path, name: &str, parts: Vec<Bytes>) -> Result<u64> {
-        let size: u64 = parts.iter().map(|part| part.len() as u64).sum();
+    async fn write(&self, dir: &Path, name: &str, prefetched: &Mutex<Prefetched>, mut next: NextFile) -> Result<u64> {
+        let size = next.size;
         let mut options = OpenOptions::new();
         options.read(true).write(true).unnamed(true).mode(FILE_MODE).size_hint(size);
         let file = options.open(&self.client, dir).await?;
-        let mut offset = 0;
-        let mut piece = Vec::new();
-        for part in parts {
-            piece.extend_from_slice(&part);
-            if piece.len() as u64 >= PIECE_BYTES || offset + piece.len() as u64 == size {
-                let length = piece.len() as u64;
-                file.write_bytes_at(offset, std::mem::take(&mut piece).into()).await?;
-                offset += length;
-            }
-        }
+        let pieces = std::iter::from_fn(|| prefetched.lock().next_piece(&mut next, PIECE_BYTES as usize));
+        let writes = pieces.zip((0..).step_by(PIECE_BYTES as usize)).map(|(piece, at)| file.write_bytes_at(at, piece));
+        stream::iter(writes).buffer_unordered(PARALLEL_PIECES).try_collect::<()>().await?;
         self.client.finish_put(dir.join(name), &file, &PutOptions::default()).await?;
         file.close().await.map(|()| size)
     }

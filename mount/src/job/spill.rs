@@ -1,4 +1,4 @@
-//! [`SpillFile`]: the local file without a name that takes the written bytes beyond the limit of memory.
+//! [`SpillFile`]: a local file without a name that takes bytes beyond the limit of memory.
 
 use std::fs::File;
 use std::io;
@@ -16,7 +16,11 @@ use crate::MountError;
 /// The places after `cache_dir` and `$TMPDIR`. The first one is rarely in memory.
 const USUAL_DIRS: [&str; 2] = ["/var/tmp", "/tmp"];
 
-pub struct SpillFile(Arc<File>);
+pub struct SpillFile {
+    file: Arc<File>,
+    /// A write fails if the disk has fewer free bytes.
+    floor: Option<u64>,
+}
 
 impl SpillFile {
     pub fn create(cache_dir: Option<&Path>) -> Result<Self, MountError> {
@@ -27,11 +31,23 @@ impl SpillFile {
             None => tempfile::tempfile_in(USUAL_DIRS[0]).or_else(|_| tempfile::tempfile_in(USUAL_DIRS[1])),
         };
         let dir = named.unwrap_or_else(|| USUAL_DIRS[1].into());
-        created.map(|file| Self(Arc::new(file))).map_err(|error| MountError::NoLocalRoom(dir, error))
+        created
+            .map(|file| Self { file: Arc::new(file), floor: None })
+            .map_err(|error| MountError::NoLocalRoom(dir, error))
     }
 
     pub fn file(&self) -> Arc<File> {
-        Arc::clone(&self.0)
+        Arc::clone(&self.file)
+    }
+
+    /// Lets writes fail when all users of the disk together have taken one of so many parts of its present free room.
+    pub fn within_share(self, divisor: u64) -> Self {
+        let free = self.free_bytes();
+        Self { floor: Some(free - free / divisor), ..self }
+    }
+
+    fn free_bytes(&self) -> u64 {
+        rustix::fs::fstatvfs(&*self.file).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 }
 
@@ -45,16 +61,19 @@ fn errno(error: &io::Error) -> Errno {
 
 impl Disk for SpillFile {
     fn write_at(&mut self, offset: u64, data: &[u8]) -> Result<(), Errno> {
-        self.0.write_all_at(data, offset).map_err(|error| errno(&error))
+        if self.floor.is_some_and(|floor| self.free_bytes() < floor + data.len() as u64) {
+            return Err(Errno::ENOSPC);
+        }
+        self.file.write_all_at(data, offset).map_err(|error| errno(&error))
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<(), Errno> {
-        self.0.read_exact_at(buffer, offset).map_err(|error| errno(&error))
+        self.file.read_exact_at(buffer, offset).map_err(|error| errno(&error))
     }
 
     fn discard(&mut self, range: Range<u64>) {
         // Without a hole, the next block still takes this place.
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        let _ = fallocate(&*self.0, flags, range.start, range.end - range.start);
+        let _ = fallocate(&*self.file, flags, range.start, range.end - range.start);
     }
 }

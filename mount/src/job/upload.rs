@@ -50,7 +50,7 @@ struct Upload<'a> {
     bytes: AtomicU64,
 }
 
-/// Gives a clone of the base the changes of a tree that does not change any more.
+/// Gives a clone of the base the changes of a tree.
 pub async fn store(state: &Mutex<TreeState>, maker: &Client, clone: &Path) -> Result<Stored> {
     // A job may leave a directory that its owner cannot write, such as a module of Go.
     let client = Node::at(maker, clone)?.with_flags(|caller| caller.overrides_own_modes = true).client().clone();

@@ -3,11 +3,13 @@
 //! A program like `cp -a` sends its next request some microseconds after a reply. To wake the session thread on another
 //! core takes longer than most answers do, above all on a virtual machine.
 
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use crate::MountOptions;
 
 /// The longest wait without sleep. The thread spins only if the last request came as quickly.
 const SPIN_TIME: Duration = Duration::from_micros(250);
@@ -51,9 +53,17 @@ pub struct Spinner {
 }
 
 impl Spinner {
-    pub fn new(device: OwnedFd) -> Self {
+    /// Returns the spinner of a session, unless the options or a single core forbid spins.
+    pub fn of(session: impl AsFd, options: &MountOptions) -> Option<Self> {
+        let has_cores = std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1);
+        let device = (has_cores && !options.no_spin).then(|| session.as_fd().try_clone_to_owned())?.ok()?;
         let now = Instant::now();
-        Self { device, pace: Mutex::new(Pace { idle_since: now, no_spin_until: now }) }
+        Some(Self { device, pace: Mutex::new(Pace { idle_since: now, no_spin_until: now }) })
+    }
+
+    /// Returns a guard for the request that begins now.
+    pub fn after_request(&self) -> SpinGuard<'_> {
+        SpinGuard { spinner: self, began: Instant::now() }
     }
 
     /// Waits briefly until the kernel has a request. The session thread calls this after a request that it got at `began`.
@@ -68,6 +78,25 @@ impl Spinner {
             std::thread::yield_now();
         }
         pace.count_spin(Instant::now());
+    }
+}
+
+/// Calls [`Spinner::await_request`] when it is dropped.
+pub struct SpinGuard<'a> {
+    spinner: &'a Spinner,
+    began: Instant,
+}
+
+impl SpinGuard<'_> {
+    /// Lets the thread sleep.
+    pub fn cancel(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for SpinGuard<'_> {
+    fn drop(&mut self) {
+        self.spinner.await_request(self.began);
     }
 }
 

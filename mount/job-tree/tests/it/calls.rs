@@ -55,7 +55,7 @@ fn r157_a_tree_comes_in_parts_and_a_malformed_one_is_refused() {
         assert_eq!(loader.add(&rests[0], &answer(vec![wrong])), Err(Errno::EIO));
     }
     loader.add(&rests[1], &answer(vec![entry(0, "f", FileKind::File, 12)])).unwrap();
-    let tree = loader.finish();
+    let tree = loader.finish(0);
     assert_eq!(tree.base_path(find(&tree, "d/e/f")).unwrap(), b"d/e/f");
     assert_eq!(plan(&tree, "m"), Ok(Vec::new()));
 }
@@ -160,4 +160,46 @@ fn r160_a_plan_removes_the_attributes_that_only_the_clone_would_have() {
 fn r161_a_job_guesses_only_in_a_directory_of_which_it_needs_an_eighth() {
     let mut tree = load((10..50).map(|number| entry(0, &number.to_string(), FileKind::File, number)).collect());
     assert_eq!((10..50).position(|number| tree.note_fetch(NodeId(number)).unwrap()), Some(6));
+}
+
+#[test]
+fn r161_a_job_that_reads_whole_directories_guesses_at_its_first_fetch() {
+    for (step, expected) in [(1, [false, false, true, true]), (5, [false; 4])] {
+        let dirs = (0..4).map(|dir| entry(0, &dir.to_string(), FileKind::Directory, 10 + dir));
+        let files =
+            (0..40).map(|file| entry(1 + file as u32 / 10, &(100 + file).to_string(), FileKind::File, 100 + file));
+        let mut tree = load(dirs.chain(files).collect());
+        let guesses = Vec::from_iter((100..140).step_by(step).map(|number| tree.note_fetch(NodeId(number)).unwrap()));
+        assert_eq!(Vec::from_iter(guesses.into_iter().step_by(10 / step)), expected);
+    }
+}
+
+#[test]
+fn r160_a_job_gets_enospc_at_its_limit_for_inodes_until_it_removes_one() {
+    let mut loader = loader(&TestDisk::new(0), 0, None);
+    loader.add(&Rest::of_top(), &answer(vec![entry(0, "base", FileKind::File, 10)])).unwrap();
+    let mut tree = loader.finish(2);
+    create(&mut tree, "a");
+    create(&mut tree, "b");
+    assert!(!tree.has_lacked_nodes());
+    assert_eq!(tree.create(TOP, Some(b"c"), &new_node(FileKind::Directory, 0), 5), Err(Errno::ENOSPC));
+    assert_eq!((tree.has_lacked_nodes(), tree.lookup(TOP, b"c")), (true, Ok(None)));
+    tree.remove(TOP, b"a", false, 6).unwrap();
+    create(&mut tree, "c");
+}
+
+#[test]
+fn r160_a_seek_says_whether_its_answer_rests_on_a_hole() {
+    let mut tree = load(Vec::new());
+    let file = create(&mut tree, "sparse");
+    tree.write(file, 10, b"data", false, 6).unwrap();
+    for (offset, seeks_data, found, shows_hole) in [
+        (0, true, Ok(10), true),
+        (0, false, Ok(0), true),
+        (11, true, Ok(11), false),
+        (11, false, Ok(14), false),
+        (14, true, Err(Errno::ENXIO), false),
+    ] {
+        assert_eq!(tree.seek(file, offset, seeks_data), Ok(Sought { offset: found, shows_hole }));
+    }
 }

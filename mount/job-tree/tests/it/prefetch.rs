@@ -1,9 +1,11 @@
 //! Prefetch files (R161).
 
 use bytes::Bytes;
-use pando_job_tree::Prefetched;
 use pando_job_tree::prefetch::{CHUNK_BYTES, ChunkKey, Lookup};
+use pando_job_tree::{ChunkRoom, Disk as _, Prefetched};
 use pando_proto::mds::ContentId;
+
+use crate::rig::TestDisk;
 
 const LIMIT: u64 = 1 << 20;
 
@@ -12,8 +14,16 @@ fn chunk(ino: u64, size: u64) -> (ChunkKey, Bytes) {
     (key, key.range().map(|at| (at + ino) as u8).collect())
 }
 
+/// Returns room of which the disk has the most.
+fn room() -> ChunkRoom {
+    ChunkRoom::new(40, Box::new(TestDisk::new(usize::MAX)))
+}
+
 fn job(scope: &str, limit: u64, file: &[u8], piece_bytes: usize) -> Prefetched {
-    let mut prefetched = Prefetched::new(scope.into(), limit);
+    with_file(Prefetched::new(scope.into(), limit, room()), file, piece_bytes)
+}
+
+fn with_file(mut prefetched: Prefetched, file: &[u8], piece_bytes: usize) -> Prefetched {
     let _ = file.chunks(piece_bytes).all(|piece| prefetched.add_from_file(Bytes::copy_from_slice(piece)));
     prefetched.end_file();
     prefetched
@@ -38,7 +48,11 @@ fn read(prefetched: &mut Prefetched, chunks: &[(ChunkKey, Bytes)]) -> usize {
 fn file_of(chunks: &[(ChunkKey, Bytes)]) -> Vec<u8> {
     let mut first = job("cluster", LIMIT, b"", 1);
     assert_eq!(read(&mut first, chunks), chunks.len());
-    first.next_file().unwrap().concat()
+    let mut next = first.next_file().unwrap();
+    let pieces = Vec::from_iter(std::iter::from_fn(|| first.next_piece(&mut next, 100)));
+    assert!(pieces.iter().rev().skip(1).all(|piece| piece.len() == 100));
+    assert_eq!(pieces.concat().len() as u64, next.size);
+    pieces.concat()
 }
 
 #[test]
@@ -56,7 +70,7 @@ fn r161_the_next_job_gets_all_chunks_from_pieces_of_any_size() {
 fn r161_a_read_waits_only_for_a_chunk_that_the_file_may_bring() {
     let [known, other] = [chunk(1, 50), chunk(2, 50)];
     let file = Bytes::from(file_of(std::slice::from_ref(&known)));
-    let mut prefetched = Prefetched::new("cluster".into(), LIMIT);
+    let mut prefetched = Prefetched::new("cluster".into(), LIMIT, room());
     assert_eq!(prefetched.get(other.0), Lookup::Coming);
     assert!(prefetched.add_from_file(file.slice(..file.len() - 1)));
     assert_eq!([known.0, other.0].map(|key| prefetched.get(key)), [Lookup::Coming, Lookup::Missing]);
@@ -89,7 +103,30 @@ fn r161_a_job_stores_a_new_file_after_many_misses_or_much_waste_and_within_its_l
         assert_eq!(next.next_file().is_some(), stores, "{reads:?}");
     }
     // A job that reads more than fits keeps its file.
-    let mut small = job("cluster", 13_000, &file, 4096);
+    let mut small = job("cluster", 41_000, &file, 4096);
     assert_eq!(read(&mut small, &chunks), 30);
     assert_eq!(small.next_file(), None);
+}
+
+#[test]
+fn r161_chunks_beyond_the_memory_go_to_the_disk_while_that_has_room() {
+    let chunks = Vec::from_iter((1..=40).map(|ino| chunk(ino, 4096)));
+    let file = file_of(&chunks);
+    for (disk_pages, misses) in [(30, 0), (7, 23), (0, 30)] {
+        let disk = TestDisk::new(disk_pages);
+        let mut next = Prefetched::new("cluster".into(), LIMIT, ChunkRoom::new(10 << 12, Box::new(disk.clone())));
+        assert!(!next.add_from_file(file[..file.len() - misses.min(1)].to_vec().into()), "a full room wants no more");
+        assert_eq!((read(&mut next, &chunks), disk.used_pages()), (misses, disk_pages));
+        assert_eq!(next.next_file(), None);
+    }
+}
+
+#[test]
+fn r161_a_chunk_that_the_local_disk_has_changed_is_missing() {
+    let chunks = [chunk(1, 50), chunk(2, 50)];
+    let mut disk = TestDisk::new(1);
+    let room = ChunkRoom::new(0, Box::new(disk.clone()));
+    let mut next = with_file(Prefetched::new("cluster".into(), LIMIT, room), &file_of(&chunks), 64);
+    disk.write_at(60, b"wrong").unwrap();
+    assert_eq!(read(&mut next, &chunks), 1);
 }

@@ -185,9 +185,9 @@ impl Job {
                 let count = file.read_at(&mut expected, offset).unwrap();
                 assert!(self.read(node, offset..offset + length) == expected[..count], "{path} at {offset}");
                 // A hole has only zeros.
-                if let Ok(data) = self.tree.seek(node, offset, true) {
+                if let Ok(data) = self.tree.seek(node, offset, true).unwrap().offset {
                     assert!(self.read(node, offset..data).iter().all(|byte| *byte == 0));
-                    assert!(self.tree.seek(node, data, false).unwrap() > data);
+                    assert!(self.tree.seek(node, data, false).unwrap().offset.unwrap() > data);
                 }
             }
         }

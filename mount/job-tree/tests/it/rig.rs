@@ -79,7 +79,7 @@ pub fn loader(disk: &TestDisk, memory_bytes: usize, only_owner: Option<Owner>) -
 
 pub fn load_with(mut loader: Loader, entries: Vec<TreeEntry>) -> Tree {
     assert_eq!(loader.add(&Rest::of_top(), &answer(entries)), Ok(Vec::new()));
-    loader.finish()
+    loader.finish(usize::MAX)
 }
 
 pub fn load(entries: Vec<TreeEntry>) -> Tree {
