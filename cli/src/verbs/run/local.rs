@@ -2,6 +2,7 @@
 //!
 //! `pando run --local` and `pando workspace` differ only in the place of the mount, and in who says how the job has ended.
 
+use std::cell::Cell;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use super::base::{self, Base};
 use super::place::{Place, living_dir};
 use super::workspace::{self, LOST_RACE_CURE, UNPROMOTED_TIME, lost, with_snapshot_room};
 use crate::args::TreeArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, print_note};
 use crate::output::{bytes_text, object_with, text_of};
 use crate::session::{Session, finish};
 use crate::verbs::clone::as_own_user;
@@ -90,6 +91,10 @@ pub struct LocalJob<'a> {
     place: Result<Place, String>,
     disk_cache: JobDiskCache,
     shown_source: String,
+    /// The clone that gets the changes.
+    clone: Cell<Option<PathBuf>>,
+    /// Set when it has them, with the count of the tree's changes before that work.
+    stored: Cell<Option<(u64, Stored)>>,
     pub tree: Arc<LoadedJob>,
 }
 
@@ -145,8 +150,19 @@ impl<'a> LocalJob<'a> {
             JobSource { reader: maker.clone(), path, only_owner, prefetch, prefetch_deadline: session.call_limit() };
         let tree = LoadedJob::load(source, start.options).await.map_err(|error| start_failure(error, &base.path))?;
         let shown_source = format!("{}:{}", session.mons(), Path::new("/").join(&base.path).display());
-        let job =
-            Self { args, client, maker, takes_ownership, base, place, disk_cache, shown_source, tree: Arc::new(tree) };
+        let job = Self {
+            args,
+            client,
+            maker,
+            takes_ownership,
+            base,
+            place,
+            disk_cache,
+            shown_source,
+            clone: Cell::default(),
+            stored: Cell::default(),
+            tree: Arc::new(tree),
+        };
         if promotes {
             job.check_promotion().await?;
         }
@@ -201,45 +217,83 @@ impl<'a> LocalJob<'a> {
         Err(Failure::Local(format!("the local disk has lost a write to a mapped file: {}: {cure}", errno.text())))
     }
 
-    /// Promotes or keeps the tree, stores the prefetch file, and prints the summary.
+    /// Ends all changes, promotes or keeps the tree, stores the prefetch file, and prints the summary.
     pub async fn finish(&self, finish: &Finish) -> Result<(), Failure> {
+        self.tree.freeze();
+        let is_stored = self.stored.get().is_some_and(|(changes, _)| changes == self.tree.change_count());
+        let mut outcome = if is_stored { Ok(false) } else { self.store(finish).await.map(|()| false) };
         self.check_base()?;
-        let mut stored = Stored::default();
-        let mut is_promoted = false;
-        let mut outcome = Ok(());
-        if finish.promotes || finish.kept_for.is_some() {
-            outcome = self.store(finish, &mut stored).await.map(|has_promoted| is_promoted = has_promoted);
+        if outcome.is_ok()
+            && let Some(clone) = self.clone.take()
+        {
+            outcome = self.promote_or_keep(finish, &clone).await;
         }
         let is_away = self.client.is_ended() || outcome.as_ref().is_err_and(|failure| failure.errno().is_none());
         let prefetch_bytes = if is_away { 0 } else { self.tree.store_prefetch_file(finish.has_succeeded).await };
-        self.print_summary(finish.is_json, stored, prefetch_bytes, is_promoted).await;
-        outcome
+        if self.tree.has_lacked_inodes() {
+            let cure = "each KiB of `-o cache_bytes` allows one, so raise that";
+            print_note(&format!("the job has got ENOSPC at its limit for new files: {cure}"), 0, 0);
+        }
+        let stored = self.stored.get().unwrap_or_default().1;
+        self.print_summary(finish.is_json, stored, prefetch_bytes, matches!(outcome, Ok(true))).await;
+        outcome.map(drop)
     }
 
-    /// Gives a new clone the changes, and promotes or keeps it. Returns true if the base has the tree now.
-    async fn store(&self, finish: &Finish, stored: &mut Stored) -> Result<bool, Failure> {
-        let explain = |error: pando_client::Error| match error.errno() {
+    fn explain(&self, error: pando_client::Error) -> Failure {
+        match error.errno() {
             _ if error.is_retryable() || self.client.is_ended() => lost(self.args, error),
             Errno::ENAMETOOLONG => {
                 Failure::from(error).hint(Errno::ENAMETOOLONG, "nothing was stored: use shorter paths")
             }
             _ => workspace::clone_failure(error),
-        };
-        let explain_loss = |error: pando_client::Error| match explain(error) {
-            failure @ Failure::Operation(..) => {
-                Failure::Local(format!("the job's tree could not be stored: {}", failure.line().unwrap_or_default()))
-            }
-            failure => failure,
-        };
+        }
+    }
+
+    /// Gives a new clone the changes, if the tree is promoted or kept. [`finish`](Self::finish) repeats this only
+    /// after further changes.
+    pub async fn store(&self, finish: &Finish) -> Result<(), Failure> {
+        self.discard_clone();
+        self.check_base()?;
+        if !finish.promotes && finish.kept_for.is_none() {
+            return Ok(());
+        }
         let place = self.place.as_ref().map_err(|text| Failure::Usage(text.clone()))?;
         // A clone that lacks changes is of use to nobody.
         let lifetime = Some(CloneLifetime::AfterSession(Duration::ZERO));
         let options = CloneOptions::default().lifetime(lifetime).as_own(self.takes_ownership);
-        let (clone, _) = workspace::clone_at(&self.maker, &self.base.source, place, options).await.map_err(explain)?;
-        *stored = self.tree.store_in(&self.maker, &clone).await.map_err(explain_loss)?;
-        self.check_base()?;
+        let cloned = workspace::clone_at(&self.maker, &self.base.source, place, options).await;
+        let (clone, _) = cloned.map_err(|error| self.explain(error))?;
+        self.clone.set(Some(clone.clone()));
+        let changes = self.tree.change_count();
+        let stored = self.tree.store_in(&self.maker, &clone).await.map_err(|error| match self.explain(error) {
+            failure @ Failure::Operation(..) => {
+                Failure::Local(format!("the job's tree could not be stored: {}", failure.line().unwrap_or_default()))
+            }
+            failure => failure,
+        })?;
+        self.stored.set(Some((changes, stored)));
+        Ok(())
+    }
 
-        let mut outcome = if finish.promotes { self.promote(&clone).await } else { Ok(()) };
+    /// Lets the cluster remove the clone of [`store`](Self::store), as soon as it answers.
+    pub fn discard_clone(&self) {
+        self.stored.take();
+        let Some(clone) = self.clone.take() else { return };
+        let client = self.client.clone();
+        pando_rpc::spawn(async move {
+            let is_retryable = |error: pando_client::Error| error.is_retryable() && !client.is_ended();
+            while client.release_clone(&clone, Duration::ZERO).await.is_err_and(is_retryable) {}
+        });
+    }
+
+    /// Returns true if nothing can store the tree any more.
+    pub fn is_lost(&self) -> bool {
+        self.check_base().is_err() || self.client.is_ended()
+    }
+
+    /// Returns true if the base has the tree now.
+    async fn promote_or_keep(&self, finish: &Finish, clone: &Path) -> Result<bool, Failure> {
+        let mut outcome = if finish.promotes { self.promote(clone).await } else { Ok(()) };
         let is_promoted = finish.promotes && outcome.is_ok();
         let mut kept_for = if is_promoted { None } else { Some(finish.kept_for.unwrap_or(UNPROMOTED_TIME)) };
         if workspace::accepts_lost_race(&outcome, finish.skips_if_changed, &self.args.base) {
@@ -248,9 +302,9 @@ impl<'a> LocalJob<'a> {
         }
         // The end of the session removes a clone that is not kept.
         if let Some(time) = kept_for {
-            match self.client.release_clone(&clone, time).await {
-                Ok(end) => workspace::print_kept(finish.is_json, &clone, &end),
-                Err(error) => outcome = outcome.and(Err(explain(error))),
+            match self.client.release_clone(clone, time).await {
+                Ok(end) => workspace::print_kept(finish.is_json, clone, &end),
+                Err(error) => outcome = outcome.and(Err(self.explain(error))),
             }
         }
         outcome.map(|()| is_promoted)

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::messages::{Answer, Close, Request, Status};
 use crate::args::OpenArgs;
-use crate::failure::{Failure, print_as_json};
+use crate::failure::{Failure, print_as_json, print_note};
 use crate::output::{self, nanos, text_of};
 use crate::session::Session;
 use crate::verbs::mount::outlive_file_size_limit;
@@ -165,35 +165,38 @@ impl<'a> Daemon<'a> {
     }
 
     /// Returns the outcome of a `close`, unless the workspace stays open.
-    async fn answer_close(&self, link: &Link, close: &Close, stderr: &OwnedFd) -> Option<bool> {
+    async fn answer_close(&mut self, link: &Link, close: &Close, stderr: &OwnedFd) -> Option<bool> {
         let Close { ref finish, is_forced, detaches } = *close;
+        let job = self.job;
+        let changes = job.tree.change_count();
         let _ = rustix::stdio::dup2_stderr(stderr);
         print_as_json(finish.is_json);
-        if let Err(failure) = self.unmount(finish, detaches).await {
+        let stored = tokio::select! {
+            stored = while_caller_waits(link, store(job, finish, changes)) => stored,
+            () = self.mount.ended() => {
+                Failure::Local("somebody has discarded the workspace meanwhile".to_owned()).print_with_code(OWN_FAILURE);
+                return Some(false);
+            }
+        };
+        if let Err(failure) = if stored.is_ok() { self.unmount(detaches).await } else { stored } {
+            job.discard_clone();
+            self.used_at = Instant::now();
             failure.print_with_code(OWN_FAILURE);
+            print_note("the workspace stays open: close it again, or discard it with --force", 0, 0);
             silence();
             let _ = link.send(&Answer::Closed { has_succeeded: false }, &[]).await;
             return None;
         }
-        let outcome = tokio::select! {
-            outcome = self.job.finish(finish) => outcome,
-            _ = link.receive::<Request>() => Err(Failure::Local("the command was cancelled".to_owned())),
-        };
+        let outcome = while_caller_waits(link, job.finish(finish)).await;
         Some(is_forced || outcome.inspect_err(|failure| failure.print_with_code(OWN_FAILURE)).is_ok())
     }
 
-    /// Unmounts, unless the user can still repair what keeps the tree from being stored.
-    async fn unmount(&self, finish: &Finish, detaches: bool) -> Result<(), Failure> {
-        if self.job.check_base().is_ok() {
-            if finish.promotes {
-                self.job.check_promotion().await?;
-            } else if finish.kept_for.is_some() {
-                self.job.usable_place().await?;
-            }
-        }
+    async fn unmount(&self, detaches: bool) -> Result<(), Failure> {
         // A directory above may have been renamed.
         let table = MountEntry::all().map_err(|error| Failure::local("/proc", &error))?;
-        let Some(entry) = table.iter().find(|entry| entry.device == self.device) else { return Ok(()) };
+        let Some(entry) = table.iter().find(|entry| entry.device == self.device && entry.is_of_job()) else {
+            return Ok(());
+        };
         let point = MountPoint::new(entry.point.clone());
         if detaches {
             point.abort().await;
@@ -203,6 +206,32 @@ impl<'a> Daemon<'a> {
             let cure = "stop the programs that `fuser -vm` shows, or discard the workspace with --force";
             Failure::Local(format!("{}: the workspace is in use: {error}: {cure}", text_of(&entry.point)))
         })
+    }
+}
+
+/// Stores the tree while it is still mounted, so that the user can repair the cause of a failure. Nothing repairs a lost
+/// tree, so that fails only after the unmount. `changes` is the tree's count when the close began.
+async fn store(job: &LocalJob<'_>, finish: &Finish, changes: u64) -> Result<(), Failure> {
+    if job.is_lost() || !finish.promotes && finish.kept_for.is_none() {
+        return Ok(());
+    }
+    if finish.promotes {
+        job.check_promotion().await?;
+    } else {
+        job.usable_place().await?;
+    }
+    let stored = job.store(finish).await;
+    if job.tree.change_count() != changes {
+        return Err(Failure::Local("the workspace is in use: a program has changed it during the close".to_owned()));
+    }
+    stored
+}
+
+/// Gives up some work when its command has ended.
+async fn while_caller_waits<T>(link: &Link, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    tokio::select! {
+        outcome = work => outcome,
+        _ = link.receive::<Request>() => Err(Failure::Local("the command was cancelled".to_owned())),
     }
 }
 

@@ -69,6 +69,8 @@ fn r161_the_next_job_prefetches_and_a_wrong_file_gives_no_wrong_byte() {
         reads() { counted_job "$@" -- diff -r . $here/tree; }
         reads; [ "$(count reused_bytes)" = 0 ]; total=$(count fetched_bytes)
         reads; [ "$(count fetches)/$(count reused_bytes)/$(count prefetch_file_bytes)" = 0/$total/0 ]
+        # The chunks beyond the memory go to the local disk.
+        reads -o cache_bytes=16M; [ "$(count fetches)/$(count reused_bytes)" = 0/$total ]
         # Another command, and a later generation, use the file too.
         counted_job --promote -- sh -c 'cat large >/dev/null; echo edit >file'; [ "$(count fetches)" = 0 ]; echo edit >tree/file
         reads; [ "$(count fetches)" = 1 ]
@@ -156,6 +158,7 @@ fn r160_a_full_local_disk_gives_enospc_and_harms_no_file() {
         mapped='import mmap; f = open("m", "w+b"); f.truncate(20 << 20); mmap.mmap(f.fileno(), 0)[:] = b"x" * (20 << 20)'
         says 'lost a write' env TMPDIR=$here/small pando run --local /ci/base --at src -o cache_bytes=16M --promote -- python3 -c "$mapped"
         fails pando stat /ci/base/m
+        says 'limit for new files' job -o cache_bytes=16M -- sh -c 'seq 17000 | xargs touch 2>/dev/null'
         job --promote -- sh -c 'seq 40000 | xargs touch'; says 'raise it with -o' job -o cache_bytes=16M -- true"#,
     );
 }
@@ -172,7 +175,7 @@ fn r159_users_promote_their_own_base_and_a_reader_gets_the_newest_one() {
         job_of() { as_user ./pando --credential $1.pem run --local --at src "${@:2}"; }
         says 'no job has promoted' job_of fork /ci/base -- true
         promotes() { job_of ci /ci/base --promote -- bash -ec "$1; identify >$here/left"; job_of fork /ci/base -- bash -ec identify >found; diff left found; }
-        promotes 'mkdir -p mod/sub; echo 1 >mod/sub/go; ln file mod/file; chmod 444 mod/sub/go; chmod 555 mod/sub mod; [ "$(stat -c %u file)" = 1234 ]'
+        promotes 'mkdir -p mod/sub; echo 1 >mod/sub/go; ln file mod/file; chmod 444 mod/sub/go; chmod 555 mod/sub mod; chmod 6755 deep/er/ab; [ "$(stat -c %u file)" = 1234 ]'
         promotes 'chmod u+w mod; mkdir mod/next; chmod 555 mod; mv mod cache; echo 2 >>file; grep 2 cache/file'
         # An owner can read again what a mode has closed.
         job_of ci /ci/base --promote -- sh -c 'chmod 0 file deep'

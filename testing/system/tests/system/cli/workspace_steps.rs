@@ -44,6 +44,13 @@ fn r160_a_killed_or_forgotten_workspace_never_shows_the_bare_directory() {
 
         # The workspace stays open after a refusal that the user can repair.
         open --in /ci/base/deep; says 'outside of the base' pando workspace close src --promote; pando workspace close src
+        open; seq 1000 | (cd src; xargs touch); pando quota set /ci --files 100
+        says quota pando workspace close src --promote; grep 'stays open' message; wait_for has_no_clones
+        rm src/1000; pando quota rm /ci; wait_for pando workspace close src --promote; pando stat /ci/base/999; fails pando stat /ci/base/1000
+        # A program that comes during the close neither fails nor is promoted by halves.
+        open; touch src/early; pause_cluster; pando workspace close src --promote 2>message &
+        wait_for test /proc/$pid/fd/2 -ef message; touch src/late; kill -CONT $cluster; exits 125 wait $!
+        grep 'during the close' message; fails pando stat /ci/base/early; pando workspace close src
         open; job_at_other() { mkdir -p other; pando run --local /ci/base --at other --promote -- touch won; }; job_at_other
         pando workspace close src --promote --skip-if-changed 2>message; grep 'nothing was promoted' message; wait_for has_no_clones
 
