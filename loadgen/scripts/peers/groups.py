@@ -37,9 +37,8 @@ PACKAGES = {
     | {str(LINUX_SOURCE): "linux-source-6.1", "/usr/include/gelf.h": "libelf-dev"},
     "workspaces": {"zstd": "zstd"},
 }
-PACKAGES["job_memory"] = {"time": "time"}
-PACKAGES["job_packages"] = PACKAGES["job_memory"] | PACKAGES["workspaces"]
-PACKAGES["job_writes"] = PACKAGES["job_memory"] | PACKAGES["git"]
+PACKAGES["job_packages"] = PACKAGES["workspaces"]
+PACKAGES["job_writes"] = PACKAGES["git"]
 PACKAGES |= dict.fromkeys(["job", "job_crowd", "job_build"], PACKAGES["job_writes"] | PACKAGES["linux"])
 
 

@@ -1,16 +1,19 @@
 """The groups about jobs that keep their changes on their machine. The local disk does the same work in a directory."""
 
+import ctypes
 import hashlib
 import json
 import os
 import random
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import IO
 
 from .datasets import thread_seconds
 from .jobs import (
@@ -37,25 +40,45 @@ TRIPS_FILE = Path("trips")
 TRIPS_LAG_SECONDS = 0.1
 # A quiet cluster uses less than this part of a core.
 QUIET_LOAD = 0.03
+QUIET_SECONDS = 2
+# An OSD begins to merge deletes within this time.
+MERGE_DELAY_SECONDS = 12
 QUIET_TIMEOUT_SECONDS = 300
+PR_SET_CHILD_SUBREAPER = 36
 
 
 def cluster_seconds() -> float:
     return sum(seconds for (side, _), seconds in thread_seconds().items() if side == "cluster")
 
 
-def await_quiet_cluster() -> None:
+def await_quiet_cluster(seconds: float = MERGE_DELAY_SECONDS) -> None:
     """Waits until the cluster has removed the clone of a promotion, and has merged these deletes."""
     deadline = time.monotonic() + QUIET_TIMEOUT_SECONDS
     while time.monotonic() < deadline:
         before = cluster_seconds()
-        time.sleep(COLD_SECONDS)
-        if cluster_seconds() - before < QUIET_LOAD * COLD_SECONDS:
+        time.sleep(seconds)
+        if cluster_seconds() - before < QUIET_LOAD * seconds:
             return
 
 
 def children_seconds() -> float:
     return os.times().children_user + os.times().children_system
+
+
+def run_with_orphans(command: list[str], output: IO[bytes], errors: IO[bytes]) -> int:
+    """Runs a job, and returns the KiB of its largest process. The command does not wait for a mount that exits slowly."""
+    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    job = subprocess.Popen(command, stdout=output, stderr=errors)
+    peak_kib = 0
+    with suppress(ChildProcessError):
+        while True:
+            pid, status, usage = os.wait4(-1, 0)
+            peak_kib = max(peak_kib, usage.ru_maxrss)
+            if pid == job.pid:
+                job.returncode = os.waitstatus_to_exitcode(status)
+    if job.returncode != 0:
+        sys.exit(f"a job has exited with {job.returncode}: {Path(errors.name).read_text()}")
+    return peak_kib
 
 
 def trips() -> int:
@@ -65,17 +88,19 @@ def trips() -> int:
 
 class LocalJobs(Jobs):
     @contextmanager
-    def measured(self, row: str) -> Iterator[None]:
+    def measured(self, row: str, uses_cluster: bool = True) -> Iterator[None]:
         """Records the time of a block, and the CPU time of its programs together with that of the cluster."""
+        if "pando" in self.tools:
+            await_quiet_cluster(QUIET_SECONDS)
         run("sync", "--file-system", ".")
         trips_before = trips()
         cluster_before = cluster_seconds()
         own_before = children_seconds()
         with self.timed(row):
             yield
-        cluster = cluster_seconds() - cluster_before
+        cluster = cluster_seconds() - cluster_before if uses_cluster else 0
         self.add_sample(f"{row}: CPU (s)", children_seconds() - own_before + cluster)
-        if "pando" in self.tools:
+        if "pando" in self.tools and uses_cluster:
             self.add_sample(f"{row}: CPU of the cluster (s)", cluster)
             self.add_sample(f"{row}: round trips", trips() - trips_before)
 
@@ -84,12 +109,11 @@ class LocalJobs(Jobs):
         Path("src").mkdir(exist_ok=True)
         pando = [*self.tools["beside_mounts"], *self.tools["pando"], "--json"]
         command = [*pando, "run", "--local", self.in_cluster(base), "--at=src", *flags, "--", "sh", "-ec", script]
-        peak = ["time", "--format=%M", "--output=peak"]
-        with self.measured(row), Path("summary").open("wb") as summary:
-            output = subprocess.run([*peak, *command], check=True, stdout=subprocess.PIPE, stderr=summary).stdout
+        with self.measured(row), Path("summary").open("wb") as summary, Path("output").open("wb") as output:
+            peak_kib = run_with_orphans(command, output, summary)
         self.add_sample(f"{row}: FUSE requests", json.loads(Path("summary").read_text().splitlines()[-1])["fuse_requests"])
-        self.add_sample(f"{row}: largest process (MiB)", int(Path("peak").read_text()) / 1024)
-        return output
+        self.add_sample(f"{row}: largest process (MiB)", peak_kib / 1024)
+        return Path("output").read_bytes()
 
     def linux_archive(self) -> Path:
         os.environ.update(BUILD_VARIABLES, GIT_CONFIG_GLOBAL="/dev/null", GIT_CONFIG_NOSYSTEM="1")
@@ -106,14 +130,15 @@ class LocalJobs(Jobs):
         script = f"tar xf {archive.resolve()}; if [ -d .git ]; then sleep 1; git status --short; fi"
         self.in_local_job("unpack and promote the base", base, script, "--promote")
         self.index(base)
-        self.forget_prefetch_files()
         await_quiet_cluster()
         return base
 
     def forget_prefetch_files(self) -> None:
+        """Moves the files away. A removal would make the OSDs rewrite their tables during one of the next jobs."""
         directory = self.a / ".pando-prefetch-0"
         if directory.exists():
-            self.pando("rm", "-r", directory)
+            directory.rename(self.a / f"forgotten{time.monotonic_ns()}")
+            sync_directory(self.a)
 
     def check_build(self, output: bytes) -> None:
         compiled = sorted(line.split()[-1] for line in output.decode().splitlines() if line.startswith("  CC "))
@@ -124,40 +149,48 @@ class LocalJobs(Jobs):
     def job(self) -> None:
         archive = self.linux_archive()
         if "pando" in self.tools:
-            self.job_on_pando(self.base_from(archive))
-            return
-        if "clone" in self.tools:
-            (self.a / "base").mkdir()
-            unpack_in_parallel(archive, self.a / "base")
-            sync_directory(self.a)
-            time.sleep(COLD_SECONDS)
-        # The other mount of a peer is cold only once.
-        for number in range(1 if "clone" in self.tools else REPEATS):
-            tree = self.b / f"job{number}"
-            run("sync", "--file-system", ".")
-            with self.timed("job from nothing"):
-                self.get_copy(archive, tree)
-                self.check_build(run("env", f"--chdir={tree}", *COPY_SETTINGS, "sh", "-ec", JOB))
-            if "clone" not in self.tools:
-                shutil.rmtree(tree)
-                self.get_copy(archive, tree)
-                run("git", "-C", tree, "status", "--short")
-                with self.measured("job in a warm tree"):
-                    self.check_build(run("env", f"--chdir={tree}", "sh", "-ec", JOB))
-                shutil.rmtree(tree)
+            self.job_on_pando(archive)
+        elif "clone" in self.tools:
+            self.job_on_peer(archive)
+        else:
+            for _ in range(REPEATS):
+                self.job_from_archive(archive, self.b / "job")
 
-    def get_copy(self, archive: Path, tree: Path) -> None:
-        with self.timed("of that: get the tree"):
-            if "clone" in self.tools:
-                run(*self.tools["beside_mounts"], *self.tools["clone"], self.b / "base", tree)
-            else:
-                tree.mkdir()
+    def job_on_peer(self, archive: Path) -> None:
+        """Runs one job, because the other mount is cold only once."""
+        (self.a / "base").mkdir()
+        unpack_in_parallel(archive, self.a / "base")
+        sync_directory(self.a)
+        time.sleep(COLD_SECONDS)
+        run("sync", "--file-system", ".")
+        with self.timed("job from nothing"):
+            with self.timed("of that: get the tree"):
+                run(*self.tools["beside_mounts"], *self.tools["clone"], self.b / "base", self.b / "job")
+            self.check_build(run("env", f"--chdir={self.b / 'job'}", *COPY_SETTINGS, "sh", "-ec", JOB))
+
+    def job_from_archive(self, archive: Path, tree: Path) -> None:
+        """Unpacks the tree for a job, and then again for one that finds it warm."""
+        tree.mkdir()
+        run("sync", "--file-system", ".")
+        with self.timed("job from an archive"):
+            with self.timed("of that: get the tree"):
                 run("tar", "xf", archive, "-C", tree)
+            self.check_build(run("env", f"--chdir={tree}", *COPY_SETTINGS, "sh", "-ec", JOB))
+        shutil.rmtree(tree)
+        tree.mkdir()
+        run("tar", "xf", archive, "-C", tree)
+        run("git", "-C", tree, "status", "--short")
+        with self.measured("job in a warm tree", uses_cluster=False):
+            self.check_build(run("env", f"--chdir={tree}", "sh", "-ec", JOB))
+        shutil.rmtree(tree)
 
-    def job_on_pando(self, base: Path) -> None:
+    def job_on_pando(self, archive: Path) -> None:
+        """Takes turns with the local disk."""
+        base = self.base_from(archive)
         cache = f"-ocache_dir={Path('cache').resolve()}"
         for _ in range(REPEATS):
             self.forget_prefetch_files()
+            self.job_from_archive(archive, Path("unpacked"))
             self.check_build(self.in_local_job("first job of a base", base, JOB))
             self.check_build(self.in_local_job("job from nothing", base, JOB))
             # The prefetch file is new in each turn, so one job has to put it into the cache.
@@ -186,42 +219,47 @@ class LocalJobs(Jobs):
                     self.check_build(output.result())
             self.rows[f"{jobs} {kind}: CPU of the cluster for each (s)"] = (cluster_seconds() - before) / jobs
 
-    def in_any_tree(self, row: str, base: Path, script: str) -> None:
-        """Runs a script in a local job, or else in a warm copy of a directory."""
-        if "pando" in self.tools:
-            self.in_local_job(row, base, script)
-            return
-        run("cp", "-a", base, self.a / "copy")
-        with self.measured(row):
-            run("env", f"--chdir={self.a / 'copy'}", "sh", "-ec", script)
-        shutil.rmtree(self.a / "copy")
+    def in_turns(self, row: str, base: Path, script: str, tree: Path) -> None:
+        """Runs a script in a local job, and then in a warm copy of a local tree that equals its base."""
+        self.in_local_job(f"{row}: local job", base, script)
+        run("cp", "-a", tree, "copy")
+        with self.measured(f"{row}: local disk", uses_cluster=False):
+            run("env", "--chdir=copy", "sh", "-ec", script)
+        shutil.rmtree("copy")
 
     def job_writes(self) -> None:
         """Measures work that mostly creates files."""
-        empty = self.a / "empty"
+        if "pando" not in self.tools:
+            return
+        base = self.a / "empty"
+        empty = Path("empty")
+        base.mkdir()
         empty.mkdir()
         sync_directory(self.a)
         source = make_repository().resolve()
         run("git", "-C", source, "archive", "--output=../sources.tar", "HEAD")
         for _ in range(2 * REPEATS + 1):
-            self.in_any_tree("git clone and rm -rf", empty, f"git clone --quiet --no-hardlinks {source} x; rm -rf x")
-            self.in_any_tree("untar and rm -rf", empty, f"mkdir x; tar xf {source.parent}/sources.tar -C x; rm -rf x")
+            self.in_turns("git clone and rm -rf", base, f"git clone --quiet --no-hardlinks {source} x; rm -rf x", empty)
+            self.in_turns("untar and rm -rf", base, f"mkdir x; tar xf {source.parent}/sources.tar -C x; rm -rf x", empty)
 
     def job_build(self) -> None:
         """Measures a whole build of Linux."""
+        if "pando" not in self.tools:
+            return
         os.environ.update(BUILD_VARIABLES)
         base = self.a / "base"
+        tree = Path("linux")
         base.mkdir()
+        tree.mkdir()
         sync_directory(self.a)
-        unpack = f"tar xf {LINUX_SOURCE} --strip-components=1"
+        run("tar", "xf", LINUX_SOURCE, "--strip-components=1", "-C", tree)
+        self.in_job(base, f"cp -a {tree.resolve()}/. .", "--local", "--promote")
+        self.index(base)
+        await_quiet_cluster()
         script = "make tinyconfig && make -j2"
-        if "pando" in self.tools:
-            self.in_job(base, unpack, "--local", "--promote")
-            await_quiet_cluster()
-            self.in_local_job("first build of a base", base, script)
-        else:
-            run("env", f"--chdir={base}", "sh", "-ec", unpack)
-        self.in_any_tree("make tinyconfig && make -j2", base, script)
+        self.in_local_job("first build of a base", base, script)
+        for _ in range(self.scaled(REPEATS)):
+            self.in_turns("make tinyconfig && make -j2", base, script, tree)
 
     def job_packages(self) -> None:
         """Compares a job in a tree of packages with one that restores it from a compressed archive in the cluster."""
@@ -241,7 +279,8 @@ class LocalJobs(Jobs):
         fetch = [*self.tools["beside_mounts"], *self.tools["pando"], "cat", self.in_cluster(self.a / "tree.tar.zst")]
         for share, pattern in ((f"1/{USED_PACKAGE_STEP}", "package*0"), ("all", "")):
             script = f"find node_modules/{pattern} -type f | sort | xargs cat | cksum"
-            self.in_job(base, script, "--local")
+            self.forget_prefetch_files()
+            self.in_local_job(f"packages, reads {share}: first local job", base, script)
             for _ in range(2 * REPEATS + 1):
                 read = self.in_local_job(f"packages, reads {share}: local job", base, script)
                 Path("restored").mkdir()
