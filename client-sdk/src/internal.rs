@@ -5,6 +5,7 @@ mod node;
 
 use std::sync::Arc;
 
+use pando_proto::mds::Xattr;
 use tokio::sync::Semaphore;
 
 pub use self::node::Node;
@@ -45,6 +46,11 @@ pub fn snapshot_caches<const N: usize>(read_ahead_bytes: u64) -> [Arc<SnapshotCa
 /// Tells a cache that a program will read the neighbours of a file too, so that its first miss fetches them.
 pub fn expect_neighbours(cache: &SnapshotCache, client: &Client, file: &SnapshotPath) {
     cache.expect_neighbours(client, file);
+}
+
+/// Returns the extended attributes of a path that the user may see, if a listing has them.
+pub fn listed_xattrs(cache: &SnapshotCache, client: &Client, path: &SnapshotPath) -> Option<Vec<Xattr>> {
+    cache.cached_xattrs(client, path)
 }
 
 /// Converts the kind in a message. An unknown one becomes `None`.

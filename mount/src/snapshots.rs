@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileHandle, FopenFlags, InitFlags, OpenFlags};
+use pando_client::internal::listed_xattrs;
 use pando_client::{Cache, Client, FileKind, Metadata, SnapshotFile, SnapshotPath};
 use pando_crash_records::Stored;
 use pando_proto::Ino;
@@ -392,7 +393,10 @@ impl Call {
         }
         let (path, client) = self.place().await?;
         let is_root = self.caller(cache, Rights::Ids).uid == 0;
-        let names = path.list_xattr(&client).await.map_err(errno)?;
+        let names = match listed_xattrs(&self.mount.snapshot_cache, &client, &path) {
+            Some(xattrs) => xattrs.into_iter().map(|xattr| xattr.name).collect(),
+            None => path.list_xattr(&client).await.map_err(errno)?,
+        };
         Ok(names.into_iter().filter(|name| is_root || !name.starts_with(b"trusted.")).collect())
     }
 }

@@ -57,7 +57,8 @@ async fn list_at_rank(
 ) -> Result<ReaddirResponse> {
     let disk = client.session().disk();
     let want_content_ids = disk.is_some();
-    let request = ReaddirRequest { limit, want_attrs: true, want_bodies, want_content_ids, ..<_>::default() };
+    let request =
+        ReaddirRequest { limit, want_attrs: true, want_details: true, want_bodies, want_content_ids, ..<_>::default() };
     let answer = dir.list(client, after, request).await?;
     if want_bodies && let Some(disk) = disk {
         disk.store.count_miss(answer.entries.iter().map(body_bytes).sum());
@@ -277,6 +278,12 @@ impl SnapshotCache {
     pub fn cached_metadata(&self, client: &Client, path: &SnapshotPath) -> Option<Metadata> {
         let (dir, name) = path.split()?;
         self.find_cached(client, dir, name).map(|(found, _)| found)
+    }
+
+    /// Returns the extended attributes that the user may see, if the cache has them. Sends no request.
+    pub(crate) fn cached_xattrs(&self, client: &Client, path: &SnapshotPath) -> Option<Vec<mds::Xattr>> {
+        let (dir, name) = path.split()?;
+        Some(self.page_of(client, dir, name)?.entry(name)?.details.as_ref()?.xattrs.clone())
     }
 
     /// Does the same as [`SnapshotPath::read_dir_with_metadata`].

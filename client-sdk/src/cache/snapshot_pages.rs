@@ -1,7 +1,7 @@
 //! The pages of listings in a snapshot that are in memory, and the choice of those to fetch ahead (R135).
 //!
-//! A page has attributes, and perhaps the bodies of small files. Guesses spend a *credit* of bytes, and each use of a
-//! page earns some. So random reads in a tree that exceeds the budget fetch little more than they use.
+//! A page has attributes, extended attributes, and perhaps the bodies of small files. Guesses spend a *credit* of bytes,
+//! and each use of a page earns some. So random reads in a tree that exceeds the budget fetch little more than they use.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lru::LruCache;
-use pando_proto::mds::{DataHome, DirEntry, FileKind, ReaddirResponse};
+use pando_proto::mds::{DataHome, DirEntry, EntryDetails, FileKind, ReaddirResponse, Xattr};
 use tokio::time::Instant;
 
 /// The most entries of a page, and the most bytes of their bodies. One answer of a rank has room for these.
@@ -71,7 +71,12 @@ pub(super) fn body_bytes(entry: &DirEntry) -> u64 {
 }
 
 fn bytes_of(entry: &DirEntry) -> usize {
-    ENTRY_BYTES + entry.name.len() + entry.body.as_ref().map_or(0, Bytes::len)
+    let xattr_bytes = |xattr: &Xattr| size_of::<Xattr>() + xattr.name.len() + xattr.value.len();
+    let details = |details: &EntryDetails| size_of_val(details) + details.xattrs.iter().map(xattr_bytes).sum::<usize>();
+    ENTRY_BYTES
+        + entry.name.len()
+        + entry.body.as_ref().map_or(0, Bytes::len)
+        + entry.details.as_deref().map_or(0, details)
 }
 
 /// See the [module](self).
@@ -243,7 +248,10 @@ fn page_length(entries: &[DirEntry]) -> usize {
 /// Returns a copy that does not keep its message in memory (I8).
 fn detached(entry: &DirEntry) -> DirEntry {
     let body = entry.body.as_deref().map(Bytes::copy_from_slice);
-    DirEntry { name: Bytes::copy_from_slice(&entry.name), body, details: None, ..*entry }
+    let copy = |it: &Xattr| Xattr { name: Bytes::copy_from_slice(&it.name), value: Bytes::copy_from_slice(&it.value) };
+    let xattrs = entry.details.as_ref().map(|details| details.xattrs.iter().map(copy).collect());
+    let details = xattrs.map(|xattrs| Box::new(EntryDetails { xattrs, link_target: Bytes::new() }));
+    DirEntry { name: Bytes::copy_from_slice(&entry.name), body, details, ..*entry }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileHandle, INodeNo};
+use pando_client::internal::listed_xattrs;
 use pando_client::{AttributeChanges, Cache, Caller, Covered, Metadata, XattrMode};
 use pando_proto::acl::{self, Acl};
 use rustix::fs::XattrFlags;
@@ -233,7 +234,11 @@ impl Call {
         {
             return Err(Errno::ENODATA);
         }
-        let value = path.get_xattr(&client, name).await.map_err(errno)?;
+        let is_stored = self.is_acl(name) || is_in_namespace(name);
+        let value = match listed_xattrs(&self.mount.snapshot_cache, &client, &path).filter(|_| is_stored) {
+            Some(xattrs) => xattrs.into_iter().find(|xattr| xattr.name == name).ok_or(Errno::ENODATA)?.value,
+            None => path.get_xattr(&client, name).await.map_err(errno)?,
+        };
         if self.is_acl(name) { self.map_acl(&value, IdMap::to_local) } else { Ok(value) }
     }
 
@@ -286,6 +291,12 @@ impl Call {
 /// Returns true for the settings of a directory. The kernel does not know who may change them.
 fn is_virtual(name: &[u8]) -> bool {
     name.starts_with(b"pando.")
+}
+
+/// Returns true if an inode can have an attribute of this name. The rank has an error for each other name.
+fn is_in_namespace(name: &[u8]) -> bool {
+    let namespaces = [&b"user."[..], b"trusted.", b"security."];
+    namespaces.iter().any(|prefix| name.strip_prefix(*prefix).is_some_and(|rest| !rest.is_empty()))
 }
 
 /// Refuses the ACLs that the mount does not have. Programs like `cp -a` expect this error also for files that they may not write.

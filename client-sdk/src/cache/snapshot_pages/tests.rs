@@ -15,6 +15,10 @@ fn directory(files: u64, size: u64, first: u64) -> Vec<DirEntry> {
         kind: FileKind::File.into(),
         attr: Some(Attr { size, ..Attr::default() }),
         placement: Some(Placement { home: DataHome::Inline.into(), ..Placement::default() }),
+        details: (size > 0 && number % 3 > 0).then(|| {
+            let xattrs = (1..number % 3).map(|_| Xattr { name: "user.a".into(), value: name(number) }).collect();
+            Box::new(EntryDetails { xattrs, ..EntryDetails::default() })
+        }),
         ..DirEntry::default()
     };
     (0..files).map(entry).collect()

@@ -46,6 +46,9 @@ fn r135_the_kernel_serves_a_mounted_snapshot() {
         most=$(($(total request_duration_seconds_count) + 50)); (echo 6.18.3; uname -r) | sort -CV || ((most += 2000))
         read_all; [ $(total request_duration_seconds_count) -lt $most ]
         describe s | diff before -; fails stat s/flat/new; says Read-only touch s/zero; sync s/large s
+        # The listings have the extended attributes.
+        misses=$(total cache_misses_total); ls -lR s >/dev/null; getfattr -Rhd s/* | grep 'user.note="kept"'
+        says 'No such attr' getfattr -n user.other s/medium; [ $(total cache_misses_total) -le $((misses + 5)) ]
         cp --sparse=always s/large copy; dd if=s/large bs=1M iflag=direct | cmp - copy
         # A loader has its own list of the names.
         remount; (cd s; md5sum --quiet -c ../sums); [ $(total 'cache_misses_total') -lt 200 ]"#;
