@@ -131,6 +131,8 @@ struct TreeState {
     is_frozen: bool,
     /// A page that a program has changed through a mapping could not be written.
     lost_write: Option<pando_proto::Errno>,
+    /// A write has found the local disk full.
+    has_lacked_disk: bool,
 }
 
 /// A job's tree that is ready to be mounted.
@@ -166,7 +168,13 @@ impl LoadedJob {
         names::load(&top, &mut loader, source.only_owner.is_some(), memory / NAMES_DIVISOR).await?;
         let tree = loader.finish((memory / NEW_NODE_BYTES) as usize);
         let entries = tree.node_count() as u64 - 1;
-        let state = Arc::new(Mutex::new(TreeState { tree, requests: 0, is_frozen: false, lost_write: None }));
+        let state = Arc::new(Mutex::new(TreeState {
+            tree,
+            requests: 0,
+            is_frozen: false,
+            lost_write: None,
+            has_lacked_disk: false,
+        }));
         Ok(Self { state, contents, files, spill: file, entries })
     }
 
@@ -233,9 +241,18 @@ impl LoadedJob {
         self.state.lock().lost_write
     }
 
-    /// Returns true if a program has got ENOSPC at the limit for inodes.
-    pub fn has_lacked_inodes(&self) -> bool {
-        self.state.lock().tree.has_lacked_nodes()
+    /// Returns the cause and the cure, if a program has got ENOSPC.
+    pub fn lack_of_room(&self) -> Option<&'static str> {
+        let state = self.state.lock();
+        if state.has_lacked_disk {
+            return Some(
+                "on the local disk: free space in TMPDIR or in the directory of `cache_dir`, or name another one",
+            );
+        }
+        state
+            .tree
+            .has_lacked_nodes()
+            .then_some("at its limit for new files: raise `-o cache_bytes`, of which each KiB allows one")
     }
 
     /// Lets all further changes fail.

@@ -399,6 +399,9 @@ impl Filesystem for JobFilesystem {
             let clears_setuid = kind.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID);
             self.change(|tree, now| tree.write(id(ino), offset, data, clears_setuid, now))
         };
+        if written == Err(Errno::ENOSPC) {
+            self.job.state.lock().has_lacked_disk = true;
+        }
         answer!(reply, |bytes| reply.written(bytes as u32))(written);
     }
 

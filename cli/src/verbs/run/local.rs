@@ -230,9 +230,8 @@ impl<'a> LocalJob<'a> {
         }
         let is_away = self.client.is_ended() || outcome.as_ref().is_err_and(|failure| failure.errno().is_none());
         let prefetch_bytes = if is_away { 0 } else { self.tree.store_prefetch_file(finish.has_succeeded).await };
-        if self.tree.has_lacked_inodes() {
-            let cure = "each KiB of `-o cache_bytes` allows one, so raise that";
-            print_note(&format!("the job has got ENOSPC at its limit for new files: {cure}"), 0, 0);
+        if let Some(cause) = self.tree.lack_of_room() {
+            print_note(&format!("the job has got ENOSPC {cause}"), 0, 0);
         }
         let stored = self.stored.get().unwrap_or_default().1;
         self.print_summary(finish.is_json, stored, prefetch_bytes, matches!(outcome, Ok(true))).await;

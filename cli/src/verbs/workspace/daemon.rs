@@ -182,7 +182,7 @@ impl<'a> Daemon<'a> {
             job.discard_clone();
             self.used_at = Instant::now();
             failure.print_with_code(OWN_FAILURE);
-            print_note("the workspace stays open: close it again, or discard it with --force", 0, 0);
+            print_note("the workspace stays open: close it again in a few seconds, or discard it with --force", 0, 0);
             silence();
             let _ = link.send(&Answer::Closed { has_succeeded: false }, &[]).await;
             return None;

@@ -153,8 +153,8 @@ fn r160_a_full_local_disk_gives_enospc_and_harms_no_file() {
         r#"start_cluster; make_base; mkdir small; mount -t tmpfs -o size=8M tmpfs small; head -c 6M /dev/urandom >noise
         TMPDIR=$here/small job -o cache_bytes=16M --promote -- sh -ec 'cp $here/noise first
           if head -c 20M /dev/zero 2>$here/message >second; then exit 1; fi; rm second
-          until head -c 2M $here/noise >third; do sleep 0.1; done'
-        grep 'No space left' message; pando cat /ci/base/first | cmp - noise; pando cat /ci/base/third | cmp -n 2M - noise
+          until head -c 2M $here/noise >third; do sleep 0.1; done' 2>hint
+        grep 'ENOSPC on the local disk' hint; grep 'No space left' message; pando cat /ci/base/first | cmp - noise; pando cat /ci/base/third | cmp -n 2M - noise
         mapped='import mmap; f = open("m", "w+b"); f.truncate(20 << 20); mmap.mmap(f.fileno(), 0)[:] = b"x" * (20 << 20)'
         says 'lost a write' env TMPDIR=$here/small pando run --local /ci/base --at src -o cache_bytes=16M --promote -- python3 -c "$mapped"
         fails pando stat /ci/base/m
