@@ -235,9 +235,9 @@ impl Call {
             return Err(Errno::ENODATA);
         }
         let is_stored = self.is_acl(name) || is_in_namespace(name);
-        let value = match listed_xattrs(&self.mount.snapshot_cache, &client, &path).filter(|_| is_stored) {
-            Some(xattrs) => xattrs.into_iter().find(|xattr| xattr.name == name).ok_or(Errno::ENODATA)?.value,
-            None => path.get_xattr(&client, name).await.map_err(errno)?,
+        let value = match listed_xattrs(&self.mount.snapshot_cache, &client, &path) {
+            Some(all) if is_stored => all.into_iter().find(|xattr| xattr.name == name).ok_or(Errno::ENODATA)?.value,
+            _ => path.get_xattr(&client, name).await.map_err(errno)?,
         };
         if self.is_acl(name) { self.map_acl(&value, IdMap::to_local) } else { Ok(value) }
     }
