@@ -37,6 +37,8 @@ pub struct Config {
     pub max_page_body_bytes: usize,
     /// Files whose objects a handle may write get a mark (R110). The shell then has to settle them.
     pub marks_writers: bool,
+    /// The writes of a change go to OSDs. A client's copy needs only their keys, and saves the encoding of its inodes.
+    pub stores_records: bool,
 }
 
 impl Config {
@@ -65,6 +67,7 @@ impl Default for Config {
             max_page_entries: 1024,
             max_page_body_bytes: 1 << 20,
             marks_writers: false,
+            stores_records: true,
         }
     }
 }

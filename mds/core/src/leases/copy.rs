@@ -63,7 +63,7 @@ pub struct LeasedCopy {
 impl LeasedCopy {
     /// Creates an empty copy whose records may take so many bytes.
     pub fn new(client: ClientId, budget_bytes: u64) -> Self {
-        let mut namespace = Namespace::new(Config { budget_bytes, ..Config::default() });
+        let mut namespace = Namespace::new(Config { budget_bytes, stores_records: false, ..Config::default() });
         namespace.cache.reserve_new_bodies(usize::try_from(budget_bytes / NEW_BODIES_SHARE).unwrap_or(usize::MAX));
         Self {
             client,

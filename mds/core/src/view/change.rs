@@ -187,8 +187,9 @@ impl View<'_> {
         let mut writes = Vec::with_capacity(
             memory.inodes.len() + memory.names.len() + memory.bodies.len() + memory.links.len() + self.records.len(),
         );
+        let record = |inode: &Inode| if self.ns.config.stores_records { encode(inode) } else { Bytes::new() };
         for staged in &memory.inodes {
-            writes.push(Write { key: Key::Inode(staged.ino), value: staged.inode.as_deref().map(encode) });
+            writes.push(Write { key: Key::Inode(staged.ino), value: staged.inode.as_deref().map(record) });
         }
         for (dir, name, value) in &memory.names {
             writes.push(Write { key: Key::Dentry(*dir, name.clone()), value: value.map(inode::encode_dentry) });
