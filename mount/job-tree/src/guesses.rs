@@ -8,8 +8,8 @@ use crate::NodeId;
 
 /// A job guesses in a directory when it has fetched one of so many entries.
 const DIRECTORY_DIVISOR: usize = 8;
-/// It guesses at the first fetch if it has needed one of so many entries in the earlier directories. These have to have
-/// a least number of entries.
+/// A job guesses at its first fetch in a directory if it has needed over one of so many entries in the earlier ones, and
+/// if these have so many entries together.
 const HABIT_DIVISOR: usize = 2;
 const MIN_HABIT_ENTRIES: usize = 16;
 /// One guess brings at most so many entries.

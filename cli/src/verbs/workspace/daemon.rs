@@ -175,7 +175,7 @@ impl<'a> Daemon<'a> {
             stored = while_caller_waits(link, store(job, finish, changes)) => stored,
             () = self.mount.ended() => {
                 Failure::Local("somebody has discarded the workspace meanwhile".to_owned()).print_with_code(OWN_FAILURE);
-                return Some(false);
+                return Some(is_forced);
             }
         };
         if let Err(failure) = if stored.is_ok() { self.unmount(detaches).await } else { stored } {
