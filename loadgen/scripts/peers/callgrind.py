@@ -30,6 +30,7 @@ PARTS = ["mount", "rank", "osd"]
 FILES = 2000
 FILES_PER_DIRECTORY = 50
 FILE_BYTES = 2048
+LARGEST_INLINE_BYTES = 256 << 10
 SYNCED_FILES = 500
 MON = "127.0.0.1:7000"
 METRICS_PORTS = {"a": 7001, "b": 7002, "c": 7003}
@@ -175,7 +176,10 @@ class Turn:
         archive = self.processes.directory / "tree.tar"
         make_archive(archive, "first", FILES // 4)
         a = self.mount("a")
-        # The first large message makes a daemon parse its schema.
+        # The first large message makes a daemon parse its schema. Each mount does some work first, too.
+        (a / "large").mkdir()
+        os.setxattr(a / "large", "pando.inline_limit", str(LARGEST_INLINE_BYTES).encode())
+        (a / "large/file").write_bytes(bytes(LARGEST_INLINE_BYTES))
         run("tar", "xf", archive, "-C", a)
         self.store(a)
         make_archive(archive, "tree", FILES)
