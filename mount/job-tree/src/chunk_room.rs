@@ -28,16 +28,16 @@ impl ChunkRoom {
         Self { free_memory: memory_bytes, disk, end: 0, is_full: false }
     }
 
-    /// Keeps a chunk, unless there is no room.
-    pub(crate) fn keep(&mut self, data: Bytes) -> Option<Kept> {
+    /// Keeps a chunk, unless there is no room. `for_memory` returns the same bytes.
+    pub(crate) fn keep(&mut self, data: &[u8], for_memory: impl FnOnce() -> Bytes) -> Option<Kept> {
         let length = data.len() as u64;
         if length <= self.free_memory {
             self.free_memory -= length;
-            return Some(Kept::Memory(data));
+            return Some(Kept::Memory(for_memory()));
         }
         // A later small chunk would keep its whole piece of the prefetch file in memory.
         self.free_memory = 0;
-        self.is_full = self.is_full || self.disk.write_at(self.end, &data).is_err();
+        self.is_full = self.is_full || self.disk.write_at(self.end, data).is_err();
         if self.is_full {
             return None;
         }

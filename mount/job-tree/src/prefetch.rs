@@ -210,14 +210,12 @@ impl Prefetched {
                 let Some(key) = rows.pop_front() else { return };
                 let Some(chunk) = self.chunks.get_mut(&key).filter(|chunk| chunk.data.is_none()) else { return };
                 if key.checksum(&self.scope, &part) == chunk.checksum {
-                    chunk.data = self.room.keep(part);
+                    chunk.data = self.room.keep(&part, || part.clone());
                 }
-                if chunk.data.is_none() {
-                    self.chunks.remove(&key);
-                }
-                // A file is not wasteful only because this machine has no room for it.
                 if self.room.is_full {
-                    self.promised_bytes -= rows.iter().chain([&key]).map(ChunkKey::counted_bytes).sum::<u64>();
+                    rows.push_front(key);
+                } else if chunk.data.is_none() {
+                    self.chunks.remove(&key);
                 }
             }
             Reading::Ended => {}
@@ -226,7 +224,12 @@ impl Prefetched {
 
     /// Notes that no further bytes of a prefetch file come.
     pub fn end_file(&mut self) {
-        self.reading = Reading::Ended;
+        // A file is not wasteful only because this machine has no room for it.
+        if let Reading::Chunks(rows) = std::mem::replace(&mut self.reading, Reading::Ended)
+            && self.room.is_full
+        {
+            self.promised_bytes -= rows.iter().map(ChunkKey::counted_bytes).sum::<u64>();
+        }
         self.unparsed = BytesMut::new();
         self.chunks.retain(|_, chunk| chunk.data.is_some());
     }
@@ -269,7 +272,7 @@ impl Prefetched {
             return;
         }
         // The copy does not keep a whole answer of the cluster alive.
-        let Some(kept) = self.room.keep(Bytes::copy_from_slice(data)) else { return };
+        let Some(kept) = self.room.keep(data, || Bytes::copy_from_slice(data)) else { return };
         self.chunks.insert(key, Chunk { data: Some(kept), checksum: key.checksum(&self.scope, data), was_read: true });
         self.misses += 1;
         self.note_read(key);

@@ -122,6 +122,19 @@ fn r161_chunks_beyond_the_memory_go_to_the_disk_while_that_has_room() {
 }
 
 #[test]
+fn r161_a_file_is_not_wasteful_because_a_fetched_chunk_has_filled_the_room() {
+    let chunks = Vec::from_iter((1..=40).map(|ino| chunk(ino, 4096)));
+    let file = file_of(&chunks);
+    let mut next = Prefetched::new("cluster".into(), LIMIT, ChunkRoom::new(10 << 12, Box::new(TestDisk::new(0))));
+    let (first, rest) = file.split_at(file.len() - (30 << 12));
+    assert!(next.add_from_file(first.to_vec().into()));
+    assert_eq!(read(&mut next, &[chunk(99, 4096)]), 1);
+    assert!(!next.add_from_file(rest.to_vec().into()));
+    assert_eq!(read(&mut next, &chunks), 30);
+    assert_eq!(next.next_file(), None);
+}
+
+#[test]
 fn r161_a_chunk_that_the_local_disk_has_changed_is_missing() {
     let chunks = [chunk(1, 50), chunk(2, 50)];
     let mut disk = TestDisk::new(1);
