@@ -40,7 +40,7 @@ pub fn place_below(dir: &SnapshotPath, path: &[u8]) -> SnapshotPath {
 /// Returns disabled caches of snapshots, whose files read ahead within so many bytes together.
 pub fn snapshot_caches<const N: usize>(read_ahead_bytes: u64) -> [Arc<SnapshotCache>; N] {
     let memory = Arc::new(Semaphore::new((read_ahead_bytes as usize).min(Semaphore::MAX_PERMITS)));
-    [(); N].map(|()| SnapshotCache::with_memory(Arc::clone(&memory)))
+    [(); N].map(|()| SnapshotCache::with_memory(Arc::clone(&memory), false))
 }
 
 /// Tells a cache that a program will read the neighbours of a file too, so that its first miss fetches them.

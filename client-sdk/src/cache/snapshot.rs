@@ -39,31 +39,14 @@ pub struct SnapshotCache {
     fetches: Mutex<BTreeMap<Key, Weak<OnceCell<()>>>>,
     read_ahead_memory: Arc<Semaphore>,
     disk_history: Mutex<DiskHistory>,
+    /// Listings bring the extended attributes. A local job has them from its own listing.
+    lists_xattrs: bool,
 }
 
 fn seen(client: &Client, dir: &SnapshotPath) -> Arc<SeenDir> {
     let Target { base, path } = dir.checked().target();
     let Caller { uid, gid, groups, .. } = client.caller().unwrap_or_default();
     Arc::new(SeenDir { path, base, session: client.id().0, user: (uid, gid, groups) })
-}
-
-/// Fetches up to `limit` entries with their attributes, or with 0 as many as the rank sends.
-async fn list_at_rank(
-    client: &Client,
-    dir: &SnapshotPath,
-    after: &[u8],
-    limit: u32,
-    want_bodies: bool,
-) -> Result<ReaddirResponse> {
-    let disk = client.session().disk();
-    let want_content_ids = disk.is_some();
-    let request =
-        ReaddirRequest { limit, want_attrs: true, want_details: true, want_bodies, want_content_ids, ..<_>::default() };
-    let answer = dir.list(client, after, request).await?;
-    if want_bodies && let Some(disk) = disk {
-        disk.store.count_miss(answer.entries.iter().map(body_bytes).sum());
-    }
-    Ok(answer)
 }
 
 /// Gives the first entries the missing bodies that the disk has. Returns false if it lacks most of them (R137).
@@ -89,15 +72,16 @@ async fn load_bodies(disk: &SessionDisk, entries: &mut [mds::DirEntry]) -> bool 
 impl SnapshotCache {
     /// Creates a disabled cache. Its files read ahead within the memory that `cache` has for this.
     pub fn new(cache: &Cache) -> Arc<Self> {
-        Self::with_memory(Arc::clone(cache.read_ahead_memory()))
+        Self::with_memory(Arc::clone(cache.read_ahead_memory()), true)
     }
 
-    pub(crate) fn with_memory(read_ahead_memory: Arc<Semaphore>) -> Arc<Self> {
+    pub(crate) fn with_memory(read_ahead_memory: Arc<Semaphore>, lists_xattrs: bool) -> Arc<Self> {
         Arc::new(Self {
             pages: Mutex::default(),
             fetches: Mutex::default(),
             disk_history: Mutex::default(),
             read_ahead_memory,
+            lists_xattrs,
         })
     }
 
@@ -184,16 +168,36 @@ impl SnapshotCache {
         }
     }
 
+    /// Fetches up to `limit` entries with their attributes, or with 0 as many as the rank sends.
+    async fn list_at_rank(
+        &self,
+        client: &Client,
+        dir: &SnapshotPath,
+        after: &[u8],
+        limit: u32,
+        want_bodies: bool,
+    ) -> Result<ReaddirResponse> {
+        let disk = client.session().disk();
+        let (want_details, want_content_ids) = (self.lists_xattrs, disk.is_some());
+        let request =
+            ReaddirRequest { limit, want_attrs: true, want_details, want_bodies, want_content_ids, ..<_>::default() };
+        let answer = dir.list(client, after, request).await?;
+        if want_bodies && let Some(disk) = disk {
+            disk.store.count_miss(answer.entries.iter().map(body_bytes).sum());
+        }
+        Ok(answer)
+    }
+
     async fn list(&self, client: &Client, dir: &SnapshotPath, after: &[u8], is_guess: bool) -> Result<ReaddirResponse> {
         let want_bodies = self.pages(client, dir, |pages| pages.wants_bodies()) == Some(true);
         let disk = client.session().disk();
-        let mut answer = list_at_rank(client, dir, after, 0, want_bodies && disk.is_none()).await?;
+        let mut answer = self.list_at_rank(client, dir, after, 0, want_bodies && disk.is_none()).await?;
         if want_bodies
             && let Some(disk) = disk
             && !Box::pin(load_bodies(disk, &mut answer.entries)).await
             && self.disk_history.lock().is_cold()
         {
-            answer = list_at_rank(client, dir, after, 0, true).await?;
+            answer = self.list_at_rank(client, dir, after, 0, true).await?;
         }
         self.pages(client, dir, |pages| pages.add(&seen(client, dir), after, &answer, is_guess));
         Ok(answer)
@@ -230,7 +234,9 @@ impl SnapshotCache {
 
     /// Replaces a page by a new one. After an error, each file is read alone.
     async fn fetch_again(&self, client: &Client, dir: &SnapshotPath, page: &Page, want_bodies: bool) {
-        if let Ok(mut answer) = list_at_rank(client, dir, &page.after, page.entries.len() as u32, want_bodies).await {
+        if let Ok(mut answer) =
+            self.list_at_rank(client, dir, &page.after, page.entries.len() as u32, want_bodies).await
+        {
             answer.end |= page.is_last && answer.entries.len() == page.entries.len();
             self.pages(client, dir, |pages| pages.add(&seen(client, dir), &page.after, &answer, true));
         }
