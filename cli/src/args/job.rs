@@ -89,6 +89,8 @@ pub enum WorkspaceCommand {
         command: Vec<OsString>,
     },
     /// Unmount a workspace, and discard or promote its changes.
+    ///
+    /// The workspace waits for the cluster as long as the --max-outage of `open` allows. --timeout has no effect.
     Close(CloseArgs),
     /// List the workspaces on this machine.
     #[command(alias = "list")]
