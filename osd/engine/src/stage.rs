@@ -45,12 +45,13 @@ pub(crate) fn stage(view: &impl View, transactions: &[Transaction]) -> Result<St
     for transaction in transactions {
         transaction.check()?;
     }
-    let mut stage = Stager { view, out: Staged::default() };
+    let mut stage = Stager { view, out: Staged::default(), later_records: Vec::new() };
     for transaction in transactions {
         for change in &transaction.changes {
             stage.apply(transaction.pg, change)?;
         }
     }
+    stage.sort_records();
     Ok(stage.out)
 }
 
@@ -114,6 +115,8 @@ fn limit(what: &str, bytes: u64, most: u64) -> Result<(), EngineError> {
 struct Stager<'v, V> {
     view: &'v V,
     out: Staged,
+    /// The changes of records that `out` lacks, in their order. One sort costs far less than an insertion for each.
+    later_records: Vec<((PgId, Bytes), Option<Bytes>)>,
 }
 
 impl<V: View> Stager<'_, V> {
@@ -128,11 +131,11 @@ impl<V: View> Stager<'_, V> {
     fn apply(&mut self, pg: PgId, change: &Change) -> Result<(), EngineError> {
         match change {
             Change::Put { key, value } => {
-                self.out.records.insert((pg, key.clone()), Some(value.clone()));
+                self.later_records.push(((pg, key.clone()), Some(value.clone())));
                 Ok(())
             }
             Change::Delete { key } => {
-                self.out.records.insert((pg, key.clone()), None);
+                self.later_records.push(((pg, key.clone()), None));
                 Ok(())
             }
             Change::DeleteRange { start, end } => self.delete_range(pg, start, end),
@@ -159,10 +162,20 @@ impl<V: View> Stager<'_, V> {
         }
     }
 
+    fn sort_records(&mut self) {
+        if self.out.records.is_empty() {
+            // The last change of a key stays.
+            self.out.records = self.later_records.drain(..).collect();
+        } else {
+            self.out.records.extend(self.later_records.drain(..));
+        }
+    }
+
     fn delete_range(&mut self, pg: PgId, start: &Bytes, end: &Bytes) -> Result<(), EngineError> {
         if !end.is_empty() && end <= start {
             return Ok(());
         }
+        self.sort_records();
         // The range has two kinds of records: those that this commit has staged, and the stored ones.
         let upper = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded((pg, end.clone())) };
         let staged = self.out.records.range_mut((Bound::Included((pg, start.clone())), upper));

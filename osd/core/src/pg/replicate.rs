@@ -143,7 +143,8 @@ impl super::Primary {
     /// Remembers what a write changes. Later reads of it wait for the write, and reads under way are repeated.
     fn touch(&mut self, entry: &Entry) {
         let seq = entry.position.seq;
-        for change in entry.changes.iter() {
+        // Ranks send their keys in order, and a `BTreeMap` searches each node from its lowest key.
+        for change in entry.changes.iter().rev() {
             match change {
                 Change::Put { key, .. } | Change::Delete { key } => {
                     self.undecided_records.insert(key.clone(), seq);
