@@ -140,6 +140,15 @@ impl<R: Record> Stored<R> {
         self.0.as_ref().map_or_else(R::default, |(region, at)| decode(region, *at, Vec::new()))
     }
 
+    /// Writes those fields of `fields` that are not zero, in the order of their declaration. That reads nothing, and so is
+    /// quicker than [`update`](Self::update).
+    pub fn set_nonzero(&self, fields: &R) {
+        let Some((region, at)) = &self.0 else { return };
+        for (index, word) in Encoded::of(fields).words().iter().enumerate().filter(|(_, word)| **word != 0) {
+            region.set_word(*at, index, *word);
+        }
+    }
+
     /// Changes fields other than the list. Only the changed ones are written, in the order of their declaration. So
     /// two threads can change different fields.
     pub fn update(&self, change: impl FnOnce(&mut R)) {
@@ -187,6 +196,10 @@ mod tests {
                     }
                     4..7 if living.is_empty() => {}
                     4..6 => drop(living.remove(index)),
+                    6 if size % 2 == 0 && ino > 0 => {
+                        living[index].1.set_nonzero(&Change { first_dir: ino, ..Change::default() });
+                        living[index].0.first_dir = ino;
+                    }
                     6 => {
                         living[index].1.update(|change| change.second_dir = ino);
                         living[index].0.second_dir = ino;

@@ -53,10 +53,8 @@ pub fn serve<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
 ) {
     let began = Instant::now();
     let is_lookup = u64::from(target.operation == "lookup");
-    mount.facts.update(|facts| {
-        facts.last_request = crate::hand_over::device::first_id(request.request_id()) | is_lookup;
-        facts.last_activity = time_since_boot();
-    });
+    let last_request = crate::hand_over::device::first_id(request.request_id()) | is_lookup;
+    mount.facts.set_nonzero(&kinds::Mount { last_request, last_activity: time_since_boot(), ..Default::default() });
     begin(mount, request, target, began, work, reply);
     mount.gate.pass();
     if let Some(spinner) = mount.spinner.get()
