@@ -5,6 +5,7 @@ mod delay;
 mod ranks;
 mod torture;
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::str::FromStr;
@@ -26,7 +27,7 @@ use crate::target::embedded::Embedded;
 use crate::target::pando::Pando;
 use crate::target::posix::Posix;
 use crate::trace;
-use crate::{cold, compare, floor, grow, inline_limit, many_clients, replay, two_mounts};
+use crate::{cold, compare, floor, grow, inline_limit, many_clients, posts, replay, two_mounts};
 
 /// Generates load on Pando or any mounted file system, and verifies every result and byte.
 #[derive(Parser)]
@@ -365,9 +366,11 @@ impl Cli {
             Command::TwoMounts(args) => args.run(two_mounts::run),
             Command::ManyClients(args) => args.run(many_clients::run),
             Command::Stream(WithData { options, common }) => {
-                common.finish(&measure!(common.target, |target| stream::run(target, &options, &common)), stream::page)
+                common.finish(&write_streams(&options, &common)?, stream::page)
             }
-            Command::RandomWrite(WithData { options, common }) => write_on_each_engine(&options, &common),
+            Command::RandomWrite(WithData { options, common }) => {
+                common.finish(&write_on_each_engine(&options, &common)?, random_write::page)
+            }
             Command::Fill(WithData { options, common }) => {
                 common.finish(&measure!(common.target, |target| fill::run(target, &options, &common)), fill::page)
             }
@@ -375,6 +378,10 @@ impl Cli {
             Command::Cold(args) => args.run(cold::run),
             Command::Delay(args) => args.run(),
             Command::Floor(args) => args.run(),
+            Command::Experiment(ExperimentCommand::All(args)) => {
+                let (report, page) = posts::run(&args, measure_part)?;
+                publish_with(&report, &page, Some(&args.html), args.json.as_deref())
+            }
             Command::Experiment(ExperimentCommand::MultiMds(args)) => args.common.finish(multi_mds::run(&args)?),
             Command::Experiment(ExperimentCommand::InlineLimit(args)) => args.common.finish(inline_limit::run(&args)?),
             Command::Migrate(args) => args.steady.common.finish(migrate::run(&args)?),
@@ -390,7 +397,26 @@ impl Cli {
     }
 }
 
-fn write_on_each_engine(options: &random_write::Options, common: &DataArgs) -> anyhow::Result<ExitCode> {
+/// Runs a command line that is a part of `experiment all`.
+fn measure_part(words: &[OsString]) -> anyhow::Result<(Report, Page)> {
+    let (report, page): (_, fn(&Report) -> Page) = match Cli::try_parse_from(words)?.command {
+        Command::Stream(WithData { options, common }) => (write_streams(&options, &common)?, stream::page),
+        Command::RandomWrite(WithData { options, common }) => {
+            (write_on_each_engine(&options, &common)?, random_write::page)
+        }
+        Command::Experiment(ExperimentCommand::MultiMds(args)) => return multi_mds::run(&args),
+        Command::Experiment(ExperimentCommand::InlineLimit(args)) => return inline_limit::run(&args),
+        _ => anyhow::bail!("no post needs this command"),
+    };
+    let page = page(&report);
+    Ok((report, page))
+}
+
+fn write_streams(options: &stream::Options, common: &DataArgs) -> anyhow::Result<Report> {
+    Ok(measure!(common.target, |target| stream::run(target, options, common)))
+}
+
+fn write_on_each_engine(options: &random_write::Options, common: &DataArgs) -> anyhow::Result<Report> {
     let run = |engine| {
         let cluster = ClusterArgs { engine, ..common.target.cluster.clone() };
         anyhow::Ok(measure!(common.target, cluster, |target| random_write::run(target, options, common)))
@@ -399,7 +425,7 @@ fn write_on_each_engine(options: &random_write::Options, common: &DataArgs) -> a
     for engine in options.engines.iter().skip(1) {
         report = random_write::join(report, run(*engine)?);
     }
-    common.finish(&report, random_write::page)
+    Ok(report)
 }
 
 impl ReplayArgs {

@@ -1,6 +1,5 @@
 //! Work on new mounts that are some milliseconds away from their cluster.
 
-mod lab;
 mod sqlite;
 mod trees;
 
@@ -15,10 +14,10 @@ use clap::ValueEnum;
 use pando_grammar::duration::{self, MILLISECOND, SECOND};
 use pando_local_cluster::process::program;
 
-use self::lab::{Cost, Lab};
 use self::trees::Dataset;
 use crate::content::generated;
 use crate::figures::Figures;
+use crate::lab::{Cost, Lab};
 use crate::random::Random;
 use crate::report::page::Page;
 use crate::report::{PhaseReport, Report};

@@ -89,6 +89,18 @@ impl FarNetwork {
         command
     }
 
+    /// Does some work on a thread in the namespace.
+    ///
+    /// # Errors
+    /// The thread cannot enter the namespace.
+    pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+        let namespace = File::open(self.namespace())?;
+        let entering =
+            || move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).map(|()| work());
+        let ended = std::thread::scope(|scope| scope.spawn(entering).join());
+        Ok(ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
+    }
+
     /// Lets the namespace reach a server. `is_counted`: its traffic is a part of [`traffic`](Self::traffic).
     ///
     /// # Errors
@@ -97,13 +109,8 @@ impl FarNetwork {
         if !server.ip().is_loopback() {
             run_tool(self.command("ip").args(["address", "replace", &server.ip().to_string(), "dev", "lo"]))?;
         }
-        let namespace = File::open(self.namespace())?;
         // A socket stays in the namespace of the thread that has created it.
-        let binding = std::thread::spawn(move || {
-            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
-            TcpListener::bind(server)
-        });
-        let bound = binding.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+        let bound = self.enter(|| TcpListener::bind(server))?;
         let listener = bound.with_context(|| format!("cannot listen on {server}"))?;
         let meter = Arc::clone(&self.meter);
         std::thread::spawn(move || {

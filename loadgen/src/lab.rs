@@ -1,4 +1,4 @@
-//! The cluster of the experiment, its mounts behind a delay, and the counts of one piece of work.
+//! A cluster of real daemons, its mounts behind a delay, and the counts of one piece of work.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -111,11 +111,20 @@ impl Lab {
 
     /// Starts such a mount with further options.
     pub fn mount_with(&self, name: &str, options: &str) -> anyhow::Result<FarMount> {
+        // A mount that spins would count its polls as requests.
+        self.start_mount(self.network.command(&self.pando), name, &format!("nospin,{options}"))
+    }
+
+    /// Starts a mount with the default options. Only a far one passes the proxy.
+    pub fn mount_plainly(&self, name: &str, is_far: bool) -> anyhow::Result<FarMount> {
+        let command = if is_far { self.network.command(&self.pando) } else { Command::new(&self.pando) };
+        self.start_mount(command, name, "defaults")
+    }
+
+    fn start_mount(&self, mut command: Command, name: &str, options: &str) -> anyhow::Result<FarMount> {
         let dir = self.path().join(name);
         let point = MountPoint::new(&dir, || Ok(()))?;
-        let mut command = self.network.command(&self.pando);
-        // A mount that spins would count its polls as requests.
-        self.prepare(&mut command).args(["mount", "--options", &format!("nospin,{options}"), "/"]).arg(&dir);
+        self.prepare(&mut command).args(["mount", "--options", options, "/"]).arg(&dir);
         let program = Program::start(command.stderr(open_log(self.path(), "mounts")?))?;
         let is_mounted = || dir.join("d").is_dir();
         wait_for("a mount", || is_mounted() || program.has_ended())?;

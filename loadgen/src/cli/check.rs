@@ -63,6 +63,7 @@ pub(super) fn check(command: &Command, matches: &ArgMatches) -> anyhow::Result<(
         Command::Experiment(ExperimentCommand::InlineLimit(args)) => inline_limit(args, &given)?,
         Command::Rename(args) => rename(args, &given)?,
         Command::Torture(_)
+        | Command::Experiment(ExperimentCommand::All(_))
         | Command::Grow(_)
         | Command::Cold(_)
         | Command::Delay(_)

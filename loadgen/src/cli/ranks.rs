@@ -15,7 +15,7 @@ use crate::ranks::run;
 use crate::report::counted;
 use crate::target::posix::Posix;
 use crate::trace::Trace;
-use crate::{inline_limit, replay};
+use crate::{inline_limit, posts, replay};
 
 /// Options for several metadata servers, and for disturbances during the run.
 #[derive(Args)]
@@ -90,6 +90,11 @@ fn label(target: &TargetArgs, plan: Plan) -> String {
 
 #[derive(Subcommand)]
 pub(super) enum ExperimentCommand {
+    /// Repeats the four Ceph experiments that shaped Pando, and writes one report. Takes about 20 minutes.
+    ///
+    /// Needs root, /dev/fuse, cgroups, 20 GB of disk, and the packages util-linux and iproute2. The programs `pando`
+    /// and `pando-mds` must be beside `loadgen`.
+    All(posts::Options),
     /// Replays the same trace with growing numbers of ranks, each with the same share of a CPU.
     ///
     /// The model is an experiment on CephFS: each client builds a kernel in its own tree, and each metadata server has

@@ -22,7 +22,7 @@ use crate::trace::OpenFlags;
 const FILE: &str = "random";
 const OPERATION: &str = "durable write";
 const PERCENTILES: [f64; 6] = [50.0, 90.0, 99.0, 99.9, 99.99, 100.0];
-const PERCENTILE_NAMES: [&str; 6] = ["p50", "p90", "p99", "p99.9", "p99.99", "max"];
+pub(crate) const PERCENTILE_NAMES: [&str; 6] = ["p50", "p90", "p99", "p99.9", "p99.99", "max"];
 
 /// Sizes of a run.
 #[derive(clap::Args)]
@@ -46,12 +46,12 @@ pub struct Options {
 
 /// The result on one target.
 #[derive(Serialize, Deserialize)]
-struct Row {
+pub(crate) struct Row {
     target: String,
-    writes_per_s: f64,
+    pub writes_per_s: f64,
     /// The latencies at [`PERCENTILES`].
-    percentiles_us: [f64; 6],
-    disk_bytes_per_byte: Option<f64>,
+    pub percentiles_us: [f64; 6],
+    pub disk_bytes_per_byte: Option<f64>,
 }
 
 /// Overwrites blocks. Returns the seed of the last content of each.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use pando_grammar::duration::{self, DAY, MICROSECOND, MILLISECOND, MINUTE, SECOND};
 use pando_local_cluster::MAX_MDS;
 use parking_lot::Mutex;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::cluster::{Cluster, Plan};
 use super::html;
@@ -86,7 +86,7 @@ impl Options {
 }
 
 /// Results of one run.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Row {
     /// Number of clients.
     pub clients: usize,

@@ -49,7 +49,7 @@ impl Quotas {
     ///
     /// # Errors
     /// There is none. The message says what is needed.
-    pub(super) fn find() -> anyhow::Result<Self> {
+    pub(crate) fn find() -> anyhow::Result<Self> {
         let mounts = std::fs::read_to_string("/proc/mounts").context("cannot read /proc/mounts")?;
         let own = std::fs::read_to_string("/proc/self/cgroup").context("cannot read /proc/self/cgroup")?;
         let mut tried = Vec::new();

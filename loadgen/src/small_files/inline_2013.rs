@@ -19,14 +19,14 @@ use crate::report::page::Page;
 use crate::report::{PhaseReport, Report};
 use crate::target::embedded::Embedded;
 use crate::target::pando::Pando;
-use crate::target::{Body, Session, Target as _};
+use crate::target::{Body, Session, Target};
 
 /// Numbers of files, as in 2013.
 pub const FILES: [usize; 3] = [1000, 2000, 3000];
 const SIZE: u64 = 1024;
 /// Number of repetitions. The fastest one counts, because other processes use the machine too.
 const READINGS: usize = 3;
-const INLINE_LIMIT: u64 = 4096;
+pub(crate) const INLINE_LIMIT: u64 = 4096;
 /// Number of files in one call of `read_many`.
 const BATCH: usize = 64;
 
@@ -77,7 +77,7 @@ struct Timing {
 
 /// Way to read files.
 #[derive(Clone, Copy, Debug)]
-enum Manner {
+pub(crate) enum Manner {
     OneByOne,
     Batched,
 }
@@ -144,7 +144,7 @@ impl Experiment<'_> {
         let runtime = Runtime::new()?;
         let mut timings = Vec::new();
         let mut bytes = 0;
-        runtime.block_on(self.write(&target)).context("cannot write the files")?;
+        runtime.block_on(write(&target, self.seed, self.counts)).context("cannot write the files")?;
         for files in self.counts.iter().copied() {
             let mut best = |manner| -> anyhow::Result<f64> {
                 let mut best = f64::INFINITY;
@@ -153,7 +153,7 @@ impl Experiment<'_> {
                         cluster.restart_mds()?;
                     }
                     let start = Instant::now();
-                    bytes += runtime.block_on(self.read(&target, files, manner))?;
+                    bytes += runtime.block_on(read(&target, self.seed, files, manner, self.mismatches))?;
                     best = best.min(start.elapsed().as_secs_f64());
                 }
                 Ok(best)
@@ -162,43 +162,51 @@ impl Experiment<'_> {
         }
         Ok((timings, bytes))
     }
+}
 
-    async fn write(&self, target: &Pando) -> anyhow::Result<()> {
-        let mut session = target.session(0).await?;
-        session.make_root().await?;
-        for files in self.counts.iter().copied() {
-            session.mkdir(&format!("files-{files}"), 0o755).await?;
-            let all: Vec<_> = (0..files).map(|file| (path(files, file), body(self.seed, files, file))).collect();
-            for outcome in session.create_many(&all, 0o644).await {
-                outcome?;
+/// Creates a directory for each number of files.
+pub(crate) async fn write(target: &Pando, seed: u64, counts: &[usize]) -> anyhow::Result<()> {
+    let mut session = target.session(0).await?;
+    session.make_root().await?;
+    for files in counts.iter().copied() {
+        session.mkdir(&format!("files-{files}"), 0o755).await?;
+        let all: Vec<_> = (0..files).map(|file| (path(files, file), body(seed, files, file))).collect();
+        for outcome in session.create_many(&all, 0o644).await {
+            outcome?;
+        }
+    }
+    Ok(session.end().await?)
+}
+
+/// Lets a new client read one of these directories. Returns the number of compared bytes.
+pub(crate) async fn read(
+    target: &impl Target,
+    seed: u64,
+    files: usize,
+    manner: Manner,
+    mismatches: &Mismatches,
+) -> anyhow::Result<u64> {
+    let mut session = target.session(0).await?;
+    let checks = mismatches.of(0);
+    let mut bytes = 0;
+    match manner {
+        Manner::OneByOne => {
+            for file in 0..files {
+                let path = path(files, file);
+                bytes += checks.read(&path, body(seed, files, file), Ok(session.read_file(&path).await?))?;
             }
         }
-        Ok(session.end().await?)
-    }
-
-    async fn read(&self, target: &Pando, files: usize, manner: Manner) -> anyhow::Result<u64> {
-        let mut session = target.session(0).await?;
-        let checks = self.mismatches.of(0);
-        let mut bytes = 0;
-        match manner {
-            Manner::OneByOne => {
-                for file in 0..files {
-                    let path = path(files, file);
-                    bytes += checks.read(&path, body(self.seed, files, file), Ok(session.read_file(&path).await?))?;
-                }
-            }
-            Manner::Batched => {
-                for first in (0..files).step_by(BATCH) {
-                    let range = first..files.min(first + BATCH);
-                    let paths: Vec<String> = range.clone().map(|file| path(files, file)).collect();
-                    for ((file, path), got) in range.zip(&paths).zip(session.read_many(&paths).await) {
-                        bytes += checks.read(path, body(self.seed, files, file), Ok(got?))?;
-                    }
+        Manner::Batched => {
+            for first in (0..files).step_by(BATCH) {
+                let range = first..files.min(first + BATCH);
+                let paths: Vec<String> = range.clone().map(|file| path(files, file)).collect();
+                for ((file, path), got) in range.zip(&paths).zip(session.read_many(&paths).await) {
+                    bytes += checks.read(path, body(seed, files, file), Ok(got?))?;
                 }
             }
         }
-        Ok(bytes)
     }
+    Ok(bytes)
 }
 
 fn path(files: usize, file: usize) -> String {

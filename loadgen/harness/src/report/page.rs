@@ -12,7 +12,7 @@ const STYLE: &str = "\
 @media screen and (prefers-color-scheme:dark){:root{--ink:#e4e8ee;--soft:#a3adba;--line:#39424e;--page:#14181e;--bad:#ff8a80}}\
 body{font:15px/1.45 system-ui,sans-serif;margin:2rem auto;max-width:64rem;padding:0 1rem;color:var(--ink);background:var(--page)}\
 h1{font-size:1.4rem;line-height:1.25}h2{font-size:1.15rem;margin:2rem 0 .5rem}p{max-width:46rem}\
-div.wide{overflow-x:auto}table{border-collapse:collapse;margin:.5rem 0 1rem}\
+summary{color:var(--soft);cursor:pointer}div.wide{overflow-x:auto}table{border-collapse:collapse;margin:.5rem 0 1rem}\
 th,td{padding:.2rem .7rem;text-align:left;vertical-align:top;border-bottom:1px solid var(--line);font-variant-numeric:tabular-nums}\
 th{color:var(--soft);font-weight:600}.n{text-align:right}p.bad{color:var(--bad);font-weight:600}\
 svg{display:block;width:100%;height:auto;margin:.5rem 0 1rem}svg text{fill:var(--soft)}\
@@ -47,7 +47,7 @@ pub fn escaped(text: &str) -> String {
 impl Page {
     /// Creates a page with a title.
     pub fn new(title: &str) -> Self {
-        Self { body: format!("<h1>{}</h1>\n", escaped(title)), title: title.to_owned(), plain: String::new() }
+        Self { body: String::new(), title: title.to_owned(), plain: String::new() }
     }
 
     /// Adds a heading.
@@ -116,12 +116,18 @@ impl Page {
         self
     }
 
+    /// Adds another page, which is folded under a summary.
+    pub fn details(&mut self, summary: &str, page: &Self) -> &mut Self {
+        let _ = writeln!(self.body, "<details><summary>{}</summary>\n{}</details>", escaped(summary), page.body);
+        self
+    }
+
     /// Returns the whole page.
     pub fn text_of_file(&self) -> String {
         format!(
             "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
-             <meta name=\"viewport\" content=\"width=device-width\"><title>{}</title><style>{STYLE}</style></head>\n\
-             <body>\n{}</body></html>\n",
+             <meta name=\"viewport\" content=\"width=device-width\"><title>{0}</title><style>{STYLE}</style></head>\n\
+             <body>\n<h1>{0}</h1>\n{1}</body></html>\n",
             escaped(&self.title),
             self.body
         )

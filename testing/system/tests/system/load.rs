@@ -9,6 +9,7 @@ mod inline_limit;
 mod interrupted;
 mod lost_mons;
 mod pando;
+mod posts;
 mod ranks;
 mod replay;
 mod sharing;
