@@ -148,6 +148,7 @@ impl Trace {
             Some(Action::Operation(Operation { op: Some(Op::WriteFile(request)) })) => request.data.len() as u64,
             _ => 0,
         };
+        trace.work.written_bytes += entry.later_changes.iter().map(|change| change.body.len() as u64).sum::<u64>();
         trace
     }
 

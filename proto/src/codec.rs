@@ -3,7 +3,7 @@
 //!
 //! An empty operation has two bytes on the wire, and some hundred in memory. So the size of a message alone bounds nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::sync::LazyLock;
 
@@ -13,8 +13,7 @@ use prost::{Message, Name};
 use prost_types::FileDescriptorSet;
 use prost_types::field_descriptor_proto::{Label, Type};
 use tonic::Status;
-use tonic::codec::{DecodeBuf, Decoder};
-use tonic_prost::ProstEncoder;
+use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use crate::access::Role;
 use crate::methods::rule_of;
@@ -30,31 +29,47 @@ const MAX_UNCHECKED_BYTES: usize = MAX_DECODED_BYTES / MESSAGE_BYTES * 2;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::new);
 
-/// The fields that grow when they are decoded. Names of messages begin with a dot.
+/// The way in which a field grows when it is decoded.
+#[derive(Clone, Copy)]
+enum Growth {
+    /// An inner message has this index in the schema. A message that the schema lacks has an index beyond its end.
+    Message(usize),
+    List,
+}
+
+/// The fields that grow when they are decoded.
 struct Schema {
-    /// The type of each inner message, and `None` for a list of numbers.
-    fields: BTreeMap<String, BTreeMap<u32, Option<String>>>,
-    /// The requests that clients and viewers may send.
-    requests_of_users: BTreeSet<String>,
+    /// The fields of each message, by their numbers.
+    messages: Vec<Vec<Option<Growth>>>,
+    /// The indexes of the requests that clients and viewers may send. Their names begin with a dot.
+    requests_of_users: BTreeMap<String, usize>,
 }
 
 impl Schema {
     fn new() -> Self {
         let files = FileDescriptorSet::decode(crate::FILE_DESCRIPTOR_SET).expect("our own descriptors are valid").file;
-        let mut schema = Self { fields: BTreeMap::new(), requests_of_users: BTreeSet::new() };
-        for file in &files {
-            for message in &file.message_type {
-                let growing = message.field.iter().filter_map(|field| match field.r#type() {
-                    Type::Message => Some((field.number() as u32, field.type_name.clone())),
-                    _ => (field.label() == Label::Repeated).then(|| (field.number() as u32, None)),
-                });
-                schema.fields.insert(format!(".{}.{}", file.package(), message.name()), growing.collect());
+        let messages = || files.iter().flat_map(|file| file.message_type.iter().map(move |message| (file, message)));
+        let names = messages().map(|(file, message)| format!(".{}.{}", file.package(), message.name()));
+        let indexes: BTreeMap<String, usize> = names.zip(0..).collect();
+        let index_of = |name: &str| indexes.get(name).copied().unwrap_or(usize::MAX);
+        let mut schema = Self { messages: Vec::new(), requests_of_users: BTreeMap::new() };
+        for (_, message) in messages() {
+            let highest = message.field.iter().map(|field| field.number() as usize).max().unwrap_or(0);
+            let mut fields = vec![None; highest + 1];
+            for field in &message.field {
+                fields[field.number() as usize] = match field.r#type() {
+                    Type::Message => Some(Growth::Message(index_of(field.type_name()))),
+                    _ => (field.label() == Label::Repeated).then_some(Growth::List),
+                };
             }
+            schema.messages.push(fields);
+        }
+        for file in &files {
             for (service, method) in file.service.iter().flat_map(|it| it.method.iter().map(move |method| (it, method)))
             {
                 let rule = rule_of(&format!("/{}.{}/{}", file.package(), service.name(), method.name()));
                 if rule.is_some_and(|rule| rule.roles.contains(&Role::Client) || rule.roles.contains(&Role::Viewer)) {
-                    schema.requests_of_users.insert(method.input_type().to_owned());
+                    schema.requests_of_users.insert(method.input_type().to_owned(), index_of(method.input_type()));
                 }
             }
         }
@@ -63,24 +78,25 @@ impl Schema {
 
     /// Adds the estimated memory of a message to `total`. Returns `None` at the limit, and for a malformed message. No
     /// request contains itself, so the schema bounds the depth.
-    fn add_memory(&self, name: &str, mut encoded: &[u8], total: &mut usize) -> Option<()> {
-        let Some(fields) = self.fields.get(name) else { return Some(()) };
+    fn add_memory(&self, index: usize, mut encoded: &[u8], total: &mut usize) -> Option<()> {
+        let Some(fields) = self.messages.get(index) else { return Some(()) };
         while !encoded.is_empty() && *total <= MAX_DECODED_BYTES {
             let (number, wire_type) = decode_key(&mut encoded).ok()?;
-            let Some(inner) = fields.get(&number).filter(|_| wire_type == WireType::LengthDelimited) else {
+            let growth = fields.get(number as usize).copied().flatten();
+            let Some(growth) = growth.filter(|_| wire_type == WireType::LengthDelimited) else {
                 // A list of numbers may also come with a key for each element.
-                *total += if fields.contains_key(&number) { ELEMENT_BYTES } else { 0 };
+                *total += if growth.is_some() { ELEMENT_BYTES } else { 0 };
                 skip_field(wire_type, number, &mut encoded, DecodeContext::default()).ok()?;
                 continue;
             };
             let length = usize::try_from(decode_varint(&mut encoded).ok()?).ok()?;
             let content = encoded.split_off(..length)?;
-            match inner {
-                Some(inner) => {
+            match growth {
+                Growth::Message(inner) => {
                     *total += MESSAGE_BYTES;
                     self.add_memory(inner, content, total)?;
                 }
-                None => *total += content.len() * ELEMENT_BYTES,
+                Growth::List => *total += content.len() * ELEMENT_BYTES,
             }
         }
         (*total <= MAX_DECODED_BYTES).then_some(())
@@ -94,8 +110,8 @@ fn check(package: &str, name: &str, encoded: &[u8]) -> Result<(), Error> {
     let name = format!(".{package}.{name}");
     let mut total = 0;
     // The decoder has the better error for a malformed message, and stops at the same place.
-    if SCHEMA.requests_of_users.contains(&name)
-        && SCHEMA.add_memory(&name, encoded, &mut total).is_none()
+    if let Some(index) = SCHEMA.requests_of_users.get(&name)
+        && SCHEMA.add_memory(*index, encoded, &mut total).is_none()
         && total > MAX_DECODED_BYTES
     {
         return Err(Error::new(Reason::TooLarge, "the request has too many parts: send them in several requests"));
@@ -106,10 +122,11 @@ fn check(package: &str, name: &str, encoded: &[u8]) -> Result<(), Error> {
 /// Decodes a message, which the buffer has in one piece.
 pub(crate) fn decode<M: Message + Name + Default>(buffer: &mut DecodeBuf<'_>) -> Result<M, Status> {
     check(M::PACKAGE, M::NAME, buffer.chunk())?;
-    M::decode(buffer).map_err(|error| Status::internal(error.to_string()))
+    // Each number is cheaper to read from `Bytes`, which shares the memory of the buffer.
+    M::decode(buffer.copy_to_bytes(buffer.remaining())).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// The codec of a stream that sends `T` and receives `U`. It is its own decoder.
+/// The codec of a stream that sends `T` and receives `U`. It is its own encoder and decoder.
 pub(crate) struct Codec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for Codec<T, U> {
@@ -121,15 +138,27 @@ impl<T, U> Default for Codec<T, U> {
 impl<T: Message + 'static, U: Message + Name + Default + 'static> tonic::codec::Codec for Codec<T, U> {
     type Encode = T;
     type Decode = U;
-    type Encoder = ProstEncoder<T>;
+    type Encoder = Self;
     type Decoder = Self;
 
-    fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::new(Default::default())
+    fn encoder(&mut self) -> Self {
+        Self::default()
     }
 
     fn decoder(&mut self) -> Self {
         Self::default()
+    }
+}
+
+impl<T: Message, U> Encoder for Codec<T, U> {
+    type Item = T;
+    type Error = Status;
+
+    fn encode(&mut self, message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        // A buffer that grows step by step copies a large message several times.
+        buffer.reserve(message.encoded_len());
+        message.encode_raw(buffer);
+        Ok(())
     }
 }
 

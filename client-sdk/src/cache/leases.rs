@@ -6,6 +6,7 @@ use std::time::Duration;
 use pando_mds_core::api::BatchId;
 use pando_proto::mds::DirectoryLease;
 use pando_proto::{Ino, SubtreeId};
+use rustc_hash::FxHashMap;
 
 use super::prefetch::DirectoryUse;
 
@@ -78,7 +79,8 @@ impl Lease {
 /// See the [module](self).
 #[derive(Default)]
 pub(super) struct Leases {
-    by_dir: BTreeMap<Ino, Lease>,
+    /// Each call looks its lease up several times. The hash has no random seed, so simulations repeat.
+    by_dir: FxHashMap<Ino, Lease>,
     suspended: BTreeMap<Ino, Suspended>,
     /// The number of exclusive leases in each subtree that has some.
     exclusive_counts: BTreeMap<SubtreeId, usize>,
@@ -147,8 +149,11 @@ impl Leases {
         self.by_dir.iter().map(|(dir, lease)| (*dir, lease))
     }
 
+    /// Returns the directories of the wanted leases, in the order of their numbers.
     pub fn dirs_where(&self, is_wanted: impl Fn(&Lease) -> bool) -> Vec<Ino> {
-        self.iter().filter(|(_, lease)| is_wanted(lease)).map(|(dir, _)| dir).collect()
+        let mut dirs = Vec::from_iter(self.iter().filter(|(_, lease)| is_wanted(lease)).map(|(dir, _)| dir));
+        dirs.sort_unstable();
+        dirs
     }
 
     pub fn exclusive_count(&self, subtree: SubtreeId) -> usize {

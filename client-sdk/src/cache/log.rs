@@ -3,7 +3,7 @@
 //! The close of a file whose data are on their way to objects puts a *barrier* into the log (R41). Later entries are
 //! *held*: they are not sent before the report of the file's size. So that report has to go *ahead* of them. The copy
 //! needs its changes acknowledged in their own order, and therefore a *stand-in* without effect takes the place of each
-//! report. `order.rs` has the entries that overtake held ones, and those that are merged. Their changes become durable
+//! report. `order.rs` has the changes that amend an entry, and the entries that overtake held ones. These become durable
 //! for the copy as *companions* of an earlier entry.
 
 mod entry;
@@ -61,8 +61,10 @@ pub(super) struct Log {
     sent: usize,
     /// The number of released entries that were sent on any stream. The rank may have run them.
     ever_sent: usize,
-    /// All ranks accept merged entries (R93), and entries that have overtaken others.
+    /// All ranks accept amended entries (R93), and entries that have overtaken others.
     pub is_compact: bool,
+    /// All ranks also accept the creation of a file with its later changes.
+    pub amends_creations: bool,
     /// A held entry may have become able to overtake others.
     has_new_overtakers: bool,
     /// The entries that reserve objects, and are not durable.
@@ -222,11 +224,9 @@ impl Log {
             }
             _ => {}
         }
-        if !self.merge(batch, &message) {
-            let entry = Entry::new(batch, message);
-            self.bytes += entry.bytes;
-            self.held.push_back(entry);
-        }
+        let entry = Entry::new(batch, message);
+        self.bytes += entry.bytes;
+        self.held.push_back(entry);
     }
 
     /// Appends a request for the placement of a file, after a change that keeps the first `kept_bytes` of its objects.
@@ -335,7 +335,7 @@ impl Log {
 
     /// Returns the next entries to send, and counts them as sent.
     pub fn next_group(&mut self) -> Option<Vec<LogEntry>> {
-        let mut group = Vec::new();
+        let mut group = Vec::with_capacity(self.unsent_len().min(MAX_LOG_ENTRIES));
         let mut bytes = 0;
         for entry in self.released.range(self.sent..).take(MAX_LOG_ENTRIES) {
             if bytes >= GROUP_BYTES {

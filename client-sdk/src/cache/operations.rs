@@ -43,14 +43,14 @@ impl Cache {
                 Err(Need::Progress(work)) => waiting_for(work, changed).await,
                 Err(Need::Lease(request)) => {
                     rounds += 1;
-                    if let Err(reason) = self.acquire(base, request).await {
+                    if let Err(reason) = Box::pin(self.acquire(base, request)).await {
                         tracing::trace!(%base, ?reason, "a call gets no lease, and goes to the rank");
                         break;
                     }
                 }
                 Err(Need::Handle(subtree, ino)) => {
                     // R61: the removal of the file goes on if the log waits for space.
-                    let _ = self.sync_logs(&[subtree], Duration::ZERO).await;
+                    let _ = Box::pin(self.sync_logs(&[subtree], Duration::ZERO)).await;
                     Box::pin(self.clone().register_open_files(subtree, vec![ino])).await;
                 }
             }
@@ -78,7 +78,7 @@ impl Cache {
         };
         // No later recall names this file, so the outer cache has to drop it now.
         if let Some(ino) = duties.orphan {
-            self.invalidate(Vec::new(), vec![ino.0]).await;
+            Box::pin(self.invalidate(Vec::new(), vec![ino.0])).await;
         }
         if duties.awaits_log {
             let subtree = self.lock().subtree_of(bases);

@@ -341,23 +341,25 @@ impl CacheState {
         Ok(is_covered.then_some(Coverage(self.leases.invalidations())))
     }
 
-    /// Checks that the leases on these directories, and the log, allow a change. Returns the subtree of the log.
+    /// Checks that the leases on these directories, and the log, allow a change. Returns the subtree of the log. The same
+    /// step has passed [`check_read`](Self::check_read).
     fn check_change(&mut self, dirs: &[Ino]) -> Result<SubtreeId, Need> {
-        self.check_read(dirs)?;
         // R37: one log has to take the change, so all leases must be in one subtree.
         let subtree = self.leases.get(dirs[0]).ok_or(Need::Rank)?.subtree;
         let is_elsewhere = |dir: &Ino| self.leases.get(*dir).is_none_or(|lease| lease.subtree != subtree);
-        if !self.options.writes_back || dirs.iter().any(is_elsewhere) {
+        if !self.options.writes_back || dirs[1..].iter().any(is_elsewhere) {
             return Err(Need::Rank);
         }
         for &dir in dirs {
+            let exclusive = self.leases.get(dir).filter(|lease| lease.grant.exclusive);
+            let is_yielded = exclusive.is_some_and(|lease| lease.used_at < lease.turn.yields_until);
             // R61: a recall that waits for space must not block the deletes that make space.
-            let waits_for_space = self.buffers.waits_for_space_in(subtree) && self.has_unstored_changes(&[dir]);
-            let is_yielded = |lease: &Lease| lease.grant.exclusive && lease.used_at < lease.turn.yields_until;
-            if (self.leases.is_recalled(dir) || self.leases.get(dir).is_some_and(is_yielded)) && !waits_for_space {
+            if (self.leases.is_recalled(dir) || is_yielded)
+                && !(self.buffers.waits_for_space_in(subtree) && self.has_unstored_changes(&[dir]))
+            {
                 return Err(Need::Progress("the recall of a lease"));
             }
-            if !self.leases.get(dir).is_some_and(|lease| lease.grant.exclusive) {
+            if exclusive.is_none() {
                 return Err(Need::Lease(Acquire { ino: dir.0, exclusive: true, ..Acquire::default() }));
             }
             self.leases.touch_for_change(dir);

@@ -174,12 +174,12 @@ pub struct Done {
 /// Change that was decided and is not committed yet.
 #[derive(Debug)]
 pub struct Change {
-    /// Records to write; each key occurs once at most.
+    /// Records to write; each key occurs once at most. A client's copy has none.
     pub writes: Vec<Write>,
-    /// The change of the namespace in memory.
-    pub(crate) memory: CacheDelta,
+    /// The change of the namespace in memory. It is boxed, because each outcome is moved many times.
+    pub(crate) memory: Box<CacheDelta>,
     /// Work for the shell after the batch is durable.
-    pub follow_up: SmallVec<[FollowUp; 1]>,
+    pub follow_up: Vec<FollowUp>,
 }
 
 /// Work for the shell after a batch is durable.

@@ -20,25 +20,34 @@ pub struct CacheDelta {
     /// Changed names, as (directory, name, dentry).
     pub(crate) names: SmallVec<[(Ino, Bytes, Option<Dentry>); 2]>,
     /// Changed back links, as (inode, directory and name, dentry).
-    pub(crate) links: SmallVec<[(Ino, Bytes, Option<Dentry>); 1]>,
+    pub(crate) links: Vec<(Ino, Bytes, Option<Dentry>)>,
     /// Changed inline bodies.
     pub(crate) bodies: SmallVec<[(Ino, Option<Bytes>); 1]>,
     /// Files whose body is deleted in another shard than that of the inode.
-    pub(crate) left_shards: SmallVec<[Ino; 1]>,
+    pub(crate) left_shards: Vec<Ino>,
     /// Changes of open handles.
     pub(crate) handles: SmallVec<[HandleChange; 1]>,
     /// Inodes that become blocked, or free (`None`).
-    pub(crate) blocked: SmallVec<[(Ino, Option<BlockReason>); 1]>,
+    pub(crate) blocked: Vec<(Ino, Option<BlockReason>)>,
     /// The inode number that the change uses.
     pub(crate) allocated_ino: Option<AllocatedIno>,
     /// Orphans that are removed when the grace period ends (R19).
-    pub(crate) deferred_orphans: SmallVec<[Ino; 1]>,
+    pub(crate) deferred_orphans: Vec<Ino>,
     /// Inodes that belong to another subtree from now on.
-    pub(crate) transferred: SmallVec<[Ino; 1]>,
+    pub(crate) transferred: Vec<Ino>,
     /// Files that a transaction takes away, as they were when it began. Their records may be newer by now (R96).
     pub(crate) departed: Vec<NameRemoval>,
     /// Files that a transaction brings. An earlier record of them in the cache was that of another subtree.
     pub(crate) arrived: Vec<Ino>,
+}
+
+impl CacheDelta {
+    /// Returns true if there is nothing to commit. The other fields only accompany these.
+    pub(crate) fn is_empty(&self) -> bool {
+        let keeps_records = self.inodes.is_empty() && self.names.is_empty() && self.links.is_empty();
+        let keeps_handles = self.handles.is_empty() && self.blocked.is_empty() && self.deferred_orphans.is_empty();
+        keeps_records && self.bodies.is_empty() && keeps_handles
+    }
 }
 
 /// New content of an inode; `None` deletes it.

@@ -37,7 +37,7 @@ pub struct Config {
     pub max_page_body_bytes: usize,
     /// Files whose objects a handle may write get a mark (R110). The shell then has to settle them.
     pub marks_writers: bool,
-    /// The writes of a change go to OSDs. A client's copy needs only their keys, and saves the encoding of its inodes.
+    /// The writes of a change go to OSDs. A client's copy needs none.
     pub stores_records: bool,
 }
 

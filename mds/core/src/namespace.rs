@@ -13,7 +13,6 @@ use crate::Config;
 use crate::api::{BatchId, CacheCounters, CacheUsage, Change, Fetch, FetchToken, Fetched, FollowUp, Write};
 use crate::block_reason::BlockReason;
 use crate::cache::Cache;
-use crate::cache_delta::CacheDelta;
 use crate::cross_subtree::locks::Locks;
 use crate::cross_subtree::types::Holders;
 use crate::handles::{HandleChange, Handles};
@@ -154,14 +153,14 @@ impl Namespace {
 
     /// Makes a change visible to later operations, as part of `batch`.
     pub fn commit(&mut self, change: Change, batch: BatchId) {
-        let memory = change.memory;
+        let mut memory = change.memory;
         self.journals.record(&memory, &self.cache, batch);
         self.ledger.record(&memory, &self.cache, batch);
         for (ino, ..) in &memory.links {
             self.cache.complete_links_if_none(*ino);
         }
         let mut ended_ranges = Vec::new();
-        for staged in memory.inodes {
+        for staged in memory.inodes.drain(..) {
             self.note_limit_change(&staged);
             self.handles.set_unnamed_size(staged.ino, staged.inode.as_deref().map_or(0, unnamed_size));
             // R127: the names of a directory come from the index for as long as it has a range.
@@ -181,8 +180,8 @@ impl Namespace {
             }
             self.cache.set_inode(staged.ino, staged.inode, staged.is_new_dir && !has_range, batch);
         }
-        for (dir, name, value) in memory.names {
-            self.cache.set_name(dir, &name, value, batch);
+        for (dir, name, value) in &memory.names {
+            self.cache.set_name(*dir, name, *value, batch);
         }
         for dir in ended_ranges {
             self.cache.forget_derived_names(dir);
@@ -190,7 +189,7 @@ impl Namespace {
         for (ino, link, value) in memory.links {
             self.cache.set_link(ino, &link, value, batch);
         }
-        for (ino, data) in memory.bodies {
+        for (ino, data) in memory.bodies.drain(..) {
             self.cache.set_body(ino, data, batch);
         }
         self.body_deletes.extend(memory.left_shards.iter().map(|ino| (batch, *ino)));
@@ -200,7 +199,7 @@ impl Namespace {
                 self.cache.set_ino_range(dir, run);
             }
         }
-        for change in memory.handles {
+        for &change in &memory.handles {
             if let HandleChange::Close(client, number) = change
                 && let Some(handle) = self.handles.get(client, number).filter(|handle| handle.writes())
             {
@@ -396,7 +395,7 @@ impl Namespace {
     /// Removes the record `p/<ino>` after the deletes of the purge are durable. Commit the change, then wake the
     /// operations that wait for the inode.
     pub fn purge_done(&mut self, ino: Ino) -> Change {
-        let mut change = Change { writes: Vec::new(), memory: CacheDelta::default(), follow_up: Default::default() };
+        let mut change = Change { writes: Vec::new(), memory: Box::default(), follow_up: Vec::new() };
         change.writes.push(Write { key: Key::Purge(ino), value: None });
         change.memory.blocked.push((ino, None));
         change
@@ -423,7 +422,7 @@ impl Namespace {
         }
         let value = Some(encode(&PurgeRecord { subtree, ..*record }));
         let writes = vec![Write { key: Key::Purge(ino), value }];
-        Some(Change { writes, memory: CacheDelta::default(), follow_up: Default::default() })
+        Some(Change { writes, memory: Box::default(), follow_up: Vec::new() })
     }
 
     /// Closes the handles of a session that ended. Returns the inodes without further handles; pass each to

@@ -1,5 +1,7 @@
 //! The outcome of an operation, from its result and the view.
 
+use std::mem::take;
+
 use bytes::Bytes;
 use pando_proto::mds::OperationResult;
 use pando_proto::{Error, Ino};
@@ -13,7 +15,7 @@ use crate::view::View;
 impl View<'_> {
     /// Replaces the staged change by a truncation, in a batch of its own. If both were in one batch, the `q/` record
     /// would answer a repeated request after a restart before the truncation was repeated.
-    pub(crate) fn truncate_first(self, ino: Ino) -> Outcome {
+    pub(crate) fn truncate_first(&mut self, ino: Ino) -> Outcome {
         let mut view = View::new(self.ns, self.ctx);
         let step = truncate_unreported_grant(&mut view, ino);
         match (step, view.take_change()) {
@@ -54,7 +56,7 @@ impl View<'_> {
     }
 
     /// The outcome of an operation, from its result.
-    pub fn finish(mut self, step: OpResult<OperationResult>, path: &Bytes) -> Outcome {
+    pub fn finish(&mut self, step: OpResult<OperationResult>, path: &Bytes) -> Outcome {
         // R127: a clone stores all that is going to change.
         let stored = match &step {
             Ok(_) => self.check_staged(),
@@ -62,11 +64,14 @@ impl View<'_> {
             Err(Interrupt::CrossSubtree(op)) => self.check_transaction(op),
             Err(_) => Ok(()),
         };
-        self.finish_unchecked(stored.and(step), path)
+        match stored {
+            Ok(()) => self.finish_unchecked(step, path),
+            Err(stop) => self.finish_unchecked(Err(stop), path),
+        }
     }
 
     /// The outcome of a step that may change an unfilled directory, as only a fill does.
-    pub fn finish_unchecked(mut self, step: OpResult<OperationResult>, path: &Bytes) -> Outcome {
+    pub fn finish_unchecked(&mut self, step: OpResult<OperationResult>, path: &Bytes) -> Outcome {
         match step {
             Ok(_) => self.forget_unchanged_foreign(),
             Err(Interrupt::Missing) => {}
@@ -76,21 +81,23 @@ impl View<'_> {
         let result = match step {
             Ok(result) => {
                 let change = self.take_change();
-                return Outcome::Done(Done { result: Ok(result), reads: self.reads, change });
+                return Outcome::Done(Done { result: Ok(result), reads: take(&mut self.reads), change });
             }
-            Err(Interrupt::Missing) => return Outcome::Missing(self.missing),
+            Err(Interrupt::Missing) => return Outcome::Missing(take(&mut self.missing)),
             Err(Interrupt::Wait(ino)) => return Outcome::Wait(ino),
             Err(Interrupt::AwaitAppends(ino, remaining)) => return Outcome::AwaitAppends(ino, remaining),
             Err(Interrupt::NeedInos(shard)) => return Outcome::NeedInos(shard),
             Err(Interrupt::NeedSpill(ino)) => return Outcome::NeedSpill(ino),
             Err(Interrupt::TruncateFirst(ino)) => return self.truncate_first(ino),
-            Err(Interrupt::Cross) => return Outcome::Cross { crossings: self.crossings, reads: self.reads },
-            Err(Interrupt::NeedRoutes) => return Outcome::NeedRoutes(self.routes),
+            Err(Interrupt::Cross) => {
+                return Outcome::Cross { crossings: take(&mut self.crossings), reads: take(&mut self.reads) };
+            }
+            Err(Interrupt::NeedRoutes) => return Outcome::NeedRoutes(take(&mut self.routes)),
             Err(Interrupt::NeedMerge(child)) => return Outcome::NeedMerge(child),
-            Err(Interrupt::CrossSubtree(op)) => return Outcome::CrossSubtree(op, self.reads),
+            Err(Interrupt::CrossSubtree(op)) => return Outcome::CrossSubtree(op, take(&mut self.reads)),
             Err(Interrupt::Posix(errno)) => Error::posix(errno).at(path.as_ref()),
             Err(Interrupt::Error(error)) => *error,
         };
-        Outcome::Done(Done { result: Err(result), reads: self.reads, change: None })
+        Outcome::Done(Done { result: Err(result), reads: take(&mut self.reads), change: None })
     }
 }

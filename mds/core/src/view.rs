@@ -78,9 +78,9 @@ pub(crate) struct View<'a> {
     /// Staged changes of memory.
     delta: CacheDelta,
     /// Staged records that the cache does not hold.
-    records: SmallVec<[(Key, Option<Bytes>); 1]>,
+    records: Vec<(Key, Option<Bytes>)>,
     /// Work for the shell after the change is durable.
-    follow_up: SmallVec<[FollowUp; 1]>,
+    follow_up: Vec<FollowUp>,
 }
 
 impl<'a> View<'a> {
@@ -106,8 +106,8 @@ impl<'a> View<'a> {
             remover: None,
             confined_files: SmallVec::new(),
             delta: CacheDelta::default(),
-            records: SmallVec::new(),
-            follow_up: SmallVec::new(),
+            records: Vec::new(),
+            follow_up: Vec::new(),
         }
     }
 

@@ -102,6 +102,8 @@ pub enum Feature {
     SparePromotions,
     /// Ranks list whole trees, keep what jobs have shown, and let jobs hold snapshots (R157 to R159).
     LocalJobs,
+    /// In a log, the creation of a file carries its content and later changes (R93).
+    AmendedCreations,
 }
 
 impl Feature {
@@ -154,7 +156,8 @@ impl Feature {
             | Self::NotedTimes
             | Self::MirrorIntervals
             | Self::SparePromotions
-            | Self::LocalJobs => 4,
+            | Self::LocalJobs
+            | Self::AmendedCreations => 4,
         }
     }
 }

@@ -9,7 +9,7 @@ use pando_proto::mds::{LogEntry, Operation, SetAttrRequest, Target};
 pub(super) struct Entry {
     /// The number of the change in the copy.
     pub batch: BatchId,
-    /// Later changes that become durable for the copy with this entry: they are merged into it, or have overtaken it.
+    /// Later changes that become durable for the copy with this entry: they have overtaken it.
     pub companions: Vec<BatchId>,
     pub message: LogEntry,
     /// The memory of the entry.
@@ -51,13 +51,21 @@ pub(super) fn attribute_change(message: &LogEntry) -> Option<&SetAttrRequest> {
     }
 }
 
-/// Returns the inode that an entry creates, or whose attributes it changes without a change of names or content.
+pub(super) fn creates_file(message: &LogEntry) -> bool {
+    matches!(operation_of(message), Some(Op::WriteFile(_)))
+}
+
+pub(super) fn has_later_body(message: &LogEntry) -> bool {
+    message.later_changes.iter().any(|change| change.request.is_none())
+}
+
+/// Returns the inode that an entry creates empty, or whose attributes it changes without a change of names or content.
 pub(super) fn subject_of(message: &LogEntry) -> Option<Ino> {
     if let Some(Action::ReserveObjects(request)) = &message.action {
         return Some(Ino(request.ino));
     }
     match operation_of(message)? {
-        Op::WriteFile(_) => Some(Ino(message.new_ino)),
+        Op::WriteFile(_) => (!has_later_body(message)).then_some(Ino(message.new_ino)),
         Op::SetXattr(request) => base_of(request.target.as_ref()),
         _ => base_of(attribute_change(message)?.target.as_ref()),
     }

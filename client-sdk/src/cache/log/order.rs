@@ -1,4 +1,4 @@
-//! Entries that leave their place in the log: they overtake held ones (R41), or join the one before them (R93).
+//! Entries that leave their place in the log: they overtake held ones (R41), or amend the one before them (R93).
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -6,52 +6,63 @@ use pando_mds_core::api::BatchId;
 use pando_mds_core::leases::{MAX_LATER_CHANGES, MAX_SKIPPED_RANGES};
 use pando_proto::Ino;
 use pando_proto::mds::log_entry::Action;
-use pando_proto::mds::{LaterChange, LogEntry};
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::{LaterChange, LogEntry, Operation};
 use prost::Message as _;
 
 use super::Log;
-use super::entry::{Entry, attribute_change, only_inode_of, parent_of, subject_of};
+use super::entry::{Entry, attribute_change, creates_file, has_later_body, only_inode_of, parent_of, subject_of};
 
-/// A larger change is not merged, because its entry could exceed the size of a request. The caller has many groups then.
-const MAX_MERGED_BYTES: usize = 1024;
+/// A caller with more groups gets entries of its own, because an amended entry could exceed the size of a request.
+const MAX_AMENDING_GROUPS: usize = 128;
 /// Creations that may be ahead of held entries. Each makes the rank remember a range of inode numbers.
 const MAX_CREATIONS_AHEAD: usize = MAX_SKIPPED_RANGES / 2;
 
-/// Returns the inode whose changes of attributes an entry can carry.
-fn carried_inode(message: &LogEntry) -> Option<Ino> {
+/// Returns the inode of an entry that stores a body, or changes attributes other than the size.
+fn changed_inode(message: &LogEntry) -> Option<Ino> {
     match &message.action {
         Some(Action::StoreBody(request)) => Some(Ino(request.ino)),
-        _ => attribute_change(message).and(subject_of(message)),
+        _ => attribute_change(message).and_then(|_| subject_of(message)),
     }
 }
 
 impl Log {
-    /// Adds a change of attributes to the last entry, if that concerns the same inode and has not left. Returns false if
-    /// the change needs an entry of its own.
-    pub(super) fn merge(&mut self, batch: BatchId, message: &LogEntry) -> bool {
-        let Some(request) = attribute_change(message).filter(|_| self.is_compact) else { return false };
-        let is_released = self.held.is_empty();
+    /// Returns the number of the last entry, if a change can amend it: the entry concerns the same inode, and has not left.
+    pub fn carrier_of(&self, message: &LogEntry) -> Option<BatchId> {
+        let ino = changed_inode(message).filter(|_| self.is_compact)?;
         let has_unsent = self.ever_sent < self.released.len();
-        let last = if is_released { self.released.back_mut().filter(|_| has_unsent) } else { self.held.back_mut() };
-        let Some(last) = last.filter(|last| !last.is_ahead) else { return false };
+        let last = self.held.back().or(self.released.back().filter(|_| has_unsent))?;
+        let is_creation = self.amends_creations && creates_file(&last.message);
+        let carried = if is_creation { Some(Ino(last.message.new_ino)) } else { changed_inode(&last.message) };
+        let fits = match attribute_change(message) {
+            Some(request) => request.caller.as_ref().is_none_or(|caller| caller.groups.len() <= MAX_AMENDING_GROUPS),
+            // R41: a creation may have passed a barrier, but no content does.
+            None => {
+                is_creation && !has_later_body(&last.message) && (self.barriers.is_empty() || !self.held.is_empty())
+            }
+        };
         // R41: the change has to wait for the files that were closed after that entry.
         let crosses_barrier = self.barriers.back().is_some_and(|barrier| barrier.closed_at >= last.batch);
-        let is_same_inode = carried_inode(&last.message).is_some_and(|ino| subject_of(message) == Some(ino));
-        let has_room =
-            last.message.later_changes.len() < MAX_LATER_CHANGES && request.encoded_len() <= MAX_MERGED_BYTES;
-        if crosses_barrier || !is_same_inode || !has_room {
-            return false;
+        let has_room = last.message.later_changes.len() < MAX_LATER_CHANGES;
+        (carried == Some(ino) && fits && has_room && !last.is_ahead && !crosses_barrier).then_some(last.batch)
+    }
+
+    /// Adds a change to the entry that [`carrier_of`](Self::carrier_of) has found.
+    pub fn amend(&mut self, message: LogEntry) {
+        let mut change = LaterChange { now: message.now, ..LaterChange::default() };
+        match message.action {
+            Some(Action::StoreBody(request)) => change.body = request.data,
+            Some(Action::Operation(Operation { op: Some(Op::SetAttr(request)) })) => change.request = Some(request),
+            _ => unreachable!("R93: only these changes have a carrier"),
         }
-        let change = LaterChange { now: message.now, request: Some(request.clone()) };
         let bytes = size_of::<LaterChange>() + change.encoded_len();
-        last.message.later_changes.push(change);
-        last.companions.push(batch);
-        last.bytes += bytes;
         self.bytes += bytes;
-        if is_released {
+        if self.held.is_empty() {
             self.unsent_bytes += bytes;
         }
-        true
+        let last = self.held.back_mut().or(self.released.back_mut()).expect("R93: the carrier is the last entry");
+        last.message.later_changes.push(change);
+        last.bytes += bytes;
     }
 
     /// Releases the held entries that files need before their data can go to objects, if the entries before them concern

@@ -191,28 +191,69 @@ fn r41_a_large_file_overtakes_no_entry_that_makes_its_directory_or_frees_its_nam
     }
 }
 
+/// Adds changes as the cache does. Returns the numbers under which the copy has them.
+fn add<const N: usize>(log: &mut Log, first: u64, messages: [LogEntry; N], is_in_flight: bool) -> Vec<u64> {
+    let add = |(batch, message)| {
+        let carrier = log.carrier_of(&message);
+        if carrier.is_some() {
+            log.amend(message)
+        } else {
+            log.append(BatchId(batch), message)
+        }
+        log.release(|_| is_in_flight);
+        carrier.map_or(batch, |carrier| carrier.0)
+    };
+    (first..).zip(messages).map(add).collect()
+}
+
+fn amending_log() -> Log {
+    Log { is_compact: true, amends_creations: true, ..Log::default() }
+}
+
 #[test]
 fn r93_changes_of_attributes_join_the_last_entry_until_it_has_left() {
-    let mut log = Log { is_compact: true, ..Log::default() };
-    for (batch, message) in (1..).zip([store(MARKER), chmod(MARKER), chmod(MARKER), chmod(DIR)]) {
-        log.append(BatchId(batch), message);
-        log.release(|_| false);
-    }
+    let mut log = amending_log();
+    assert_eq!(add(&mut log, 1, [store(MARKER), chmod(MARKER), chmod(MARKER), chmod(DIR)], false), [1, 1, 1, 4]);
     assert_eq!(Vec::from_iter(send(&mut log).iter().map(|entry| entry.later_changes.len())), [2, 0]);
     // The rank may have run the entries of the earlier stream.
     log.rewind();
-    log.append(BatchId(5), chmod(DIR));
+    assert_eq!(add(&mut log, 5, [chmod(DIR)], false), [5]);
     assert_eq!(send(&mut log).len(), 3);
-    assert_eq!(acknowledge(&mut log, 3).batches, [1, 2, 3, 4, 5].map(BatchId));
+    assert_eq!(acknowledge(&mut log, 3).batches, [1, 4, 5].map(BatchId));
     assert_eq!(log.bytes(), 0);
 }
 
 #[test]
+fn r93_a_creation_carries_one_body_if_the_ranks_know_that() {
+    let changes = || [create(MARKER), chmod(MARKER), store(MARKER), chmod(MARKER), store(MARKER), store(MARKER)];
+    assert_eq!(add(&mut amending_log(), 1, changes(), false), [1, 1, 1, 1, 5, 6]);
+    let mut with_old_ranks = Log { amends_creations: false, ..amending_log() };
+    assert_eq!(add(&mut with_old_ranks, 1, changes(), false), [1, 2, 3, 3, 5, 6]);
+    assert_eq!(add(&mut amending_log(), 1, [create(LARGE), store(MARKER)], false), [1, 2]);
+}
+
+#[test]
 fn r93_no_change_is_merged_across_the_close_of_a_large_file() {
-    let mut log = Log { is_compact: true, ..Log::default() };
-    log.append(BatchId(1), reserve(LARGE));
-    log.append(BatchId(2), store(MARKER));
+    let mut log = amending_log();
+    add(&mut log, 1, [reserve(LARGE), store(MARKER)], false);
     log.add_barrier(LARGE, BatchId(1), BatchId(2));
-    log.append(BatchId(3), chmod(MARKER));
+    add(&mut log, 3, [chmod(MARKER)], false);
     assert_eq!(send(&mut log), [reserve(LARGE), store(MARKER)]);
+}
+
+#[test]
+fn r93_no_body_passes_a_barrier_with_its_creation() {
+    let mut log = amending_log();
+    close_large(&mut log, LARGE, 1);
+    send(&mut log);
+    // The file seems to be a large one at first, so its creation passes.
+    assert_eq!(add(&mut log, 3, [create_in_dir(MARKER), store(MARKER)], true), [3, 4]);
+    assert_eq!(send(&mut log), [create_in_dir(MARKER)]);
+
+    let mut log = amending_log();
+    close_large(&mut log, LARGE, 1);
+    send(&mut log);
+    assert_eq!(add(&mut log, 3, [create_in_dir(OTHER_LARGE), store(OTHER_LARGE)], false), [3, 3]);
+    log.append(BatchId(5), reserve(OTHER_LARGE));
+    assert_eq!(send(&mut log), []);
 }

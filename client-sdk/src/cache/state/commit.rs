@@ -36,27 +36,31 @@ impl CacheState {
         subtree: SubtreeId,
         dirs: &[Ino],
         entry: LogEntry,
-        outcome: Outcome,
+        outcome: &mut Outcome,
         place: Place,
-    ) -> Outcome {
+    ) {
         let batch = BatchId(self.last_batch.0 + 1);
-        self.unstored.add_entry(batch, &entry, &outcome);
-        let outcome = self.copy.commit(&entry, outcome, batch);
+        // R93: an amendment becomes durable or is lost with its carrier, so it shares that number and its crash record.
+        let log = if matches!(place, Place::Last) { self.log(subtree) } else { None };
+        let carrier = log.and_then(|log| log.carrier_of(&entry));
+        if carrier.is_none() {
+            self.unstored.add_entry(batch, &entry, outcome);
+        }
+        self.copy.commit(&entry, outcome, carrier.unwrap_or(batch));
         // R38: the rank refuses the rest of a log after an entry that fails, so such an entry stays out of the log.
         if !matches!(outcome, Outcome::Done(Done { result: Ok(_), .. })) {
-            self.unstored.remove(Waiting::InLog(batch));
-            return outcome;
+            return self.unstored.remove(Waiting::InLog(batch));
         }
         // R61: a recall has to know the last entry that needs each lease.
         for dir in dirs {
             self.leases.note_entry(*dir, batch, matches!(place, Place::Ahead(_)));
         }
         self.add_entry(subtree, |log, batch| match place {
+            Place::Last if carrier.is_some() => log.amend(entry),
             Place::Last => log.append(batch, entry),
             Place::Ahead(ino) => log.append_ahead(batch, ino, entry),
             Place::Report(ino, reservation) => log.append_report(batch, ino, reservation, entry),
         });
-        outcome
     }
 
     /// Adds an entry under the next number.

@@ -97,7 +97,8 @@ impl CacheState {
             }
         }
         // R30: the cache only asks for recalls. The leases stay valid until these arrive.
-        for ((subtree, keeps_shared), dirs) in wishes {
+        for ((subtree, keeps_shared), mut dirs) in wishes {
+            dirs.sort_unstable();
             let Some(stream) = self.streams.get(&subtree) else { continue };
             for dirs in dirs.chunks(LEASES_PER_REQUEST) {
                 stream.give_back(dirs, keeps_shared, &mut self.effects);

@@ -3,13 +3,14 @@
 use pando_cluster_map::settings::MAX_LOCKS_PER_USER;
 use pando_crash_records::kinds::ScratchWrites;
 use pando_mds_core::api::{Change, Done, Outcome};
-use pando_mds_core::leases::{LeasedCopy, MAX_EXCLUSIVE_LEASES, acquire_for};
+use pando_mds_core::leases::{Access, LeasedCopy, MAX_EXCLUSIVE_LEASES, acquire_for};
 use pando_mds_core::spread_shard;
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{
-    Acquire, Attr, DirectoryLease, FileKind, InodeRecord, LockResponse, LogEntry, Operation, RenameRequest, Xattr,
+    Acquire, Attr, DirectoryLease, FileKind, InodeRecord, LockResponse, LogEntry, Operation, OperationResult,
+    RenameRequest, Xattr,
 };
 use pando_proto::{ClientId, Ino, ShardId, SubtreeId, acl};
 
@@ -120,17 +121,22 @@ impl CacheState {
         }
         // The copy decides first, and changes nothing. Only the decision shows which leases the operation needs.
         let (entry, new_shard) = self.entry_for(base, op);
-        let (outcome, mut access) = self.copy.decide(&entry);
+        let mut outcome = self.copy.decide(&entry);
         if let Outcome::Missing(fetches) = &outcome {
             let request = fetches.first().and_then(acquire_for).filter(|_| !self.is_scratch(base)).ok_or(Need::Rank)?;
             self.plan_after_missed_directory(base, op, &request);
             return Err(Need::Lease(request));
         }
-        if let Some(dir) = access.changed.iter().find(|dir| self.leases.get(**dir).is_none()) {
-            return Err(Need::Lease(Acquire { ino: dir.0, ..Acquire::default() }));
+        let Access { read: mut dirs, changed, .. } = self.copy.access(&outcome);
+        for &dir in &changed {
+            if self.leases.get(dir).is_none() {
+                return Err(Need::Lease(Acquire { ino: dir.0, ..Acquire::default() }));
+            }
+            if !dirs.contains(&dir) {
+                dirs.push(dir);
+            }
         }
-        access.read.append(&mut access.changed);
-        let coverage = self.check_read(&access.read)?;
+        let coverage = self.check_read(&dirs)?;
         self.check_lock_holder(&outcome)?;
         let (duties, new_dir) = match &outcome {
             // The copy does not know the size of the written data, so it may see no reason for a change.
@@ -148,9 +154,9 @@ impl CacheState {
             Outcome::Done(Done { change: Some(change), .. }) if is_full => {
                 let duties = self.check_inodes(change)?;
                 // The checks come first, because the data are discarded for good.
-                let subtree = self.check_change(&access.read)?;
+                let subtree = self.check_change(&dirs)?;
                 let place = self.prepare_change_while_full(subtree, op, change);
-                let outcome = self.commit(subtree, &access.read, entry, outcome, place);
+                self.commit(subtree, &dirs, entry, &mut outcome, place);
                 self.send_log(subtree);
                 return Ok(self.result_of(outcome, coverage, duties));
             }
@@ -166,7 +172,7 @@ impl CacheState {
             // All other outcomes need the rank, for example a spill or a change of several subtrees.
             _ => return Err(Need::Rank),
         };
-        let checked = self.check_change(&access.read);
+        let checked = self.check_change(&dirs);
         if let Err(Need::Lease(request)) = &checked {
             self.plan_after_missed_removal(op, request);
         }
@@ -176,10 +182,10 @@ impl CacheState {
         }
         if let Some(dir) = new_dir {
             self.lease_new_dir(base, dir)?;
-            access.read.push(dir);
+            dirs.push(dir);
         }
         let size_before = changes_size(op).then(|| self.copy.inode(base).map_or(0, |inode| inode.size));
-        let outcome = self.commit(subtree, &access.read, entry, outcome, Place::Last);
+        self.commit(subtree, &dirs, entry, &mut outcome, Place::Last);
         // R22: a truncate may raise the generation of the objects, which the cache has to learn from the rank.
         if let Some(size_before) = size_before {
             self.request_placement(subtree, base, size_before);
@@ -350,11 +356,11 @@ impl CacheState {
     }
 
     fn result_of(&mut self, outcome: Outcome, coverage: Option<Coverage>, duties: Duties) -> LocalResult {
-        let answer = match outcome {
-            Outcome::Done(done) => done.result.map(|result| result.result).map_err(Error::from),
-            _ => Ok(None),
+        let mut value = match outcome {
+            Outcome::Done(Done { result: Ok(OperationResult { result: Some(answer) }), .. }) => Ok(answer),
+            Outcome::Done(Done { result: Err(error), .. }) => Err(error.into()),
+            _ => Err(Error::protocol("records that disagree")),
         };
-        let mut value = answer.and_then(|answer| answer.ok_or_else(|| Error::protocol("records that disagree")));
         if let Some(attr) = value.as_mut().ok().and_then(attr_of) {
             self.buffers.apply_to(attr);
             self.copy.show(Ino(attr.ino));

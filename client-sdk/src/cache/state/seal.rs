@@ -188,8 +188,9 @@ impl CacheState {
     fn commit_data(&mut self, ino: Ino, now: i64, action: Action, place: Place) -> Result<(), SealError> {
         let lease = self.lease_of(ino).ok_or(SealError::NoLease)?;
         let entry = LogEntry { now, action: Some(action), ..LogEntry::default() };
-        let (outcome, _) = self.copy.decide(&entry);
-        match self.commit(lease.subtree, &[Ino(lease.grant.dir)], entry, outcome, place) {
+        let mut outcome = self.copy.decide(&entry);
+        self.commit(lease.subtree, &[Ino(lease.grant.dir)], entry, &mut outcome, place);
+        match &outcome {
             Outcome::Done(Done { result: Ok(_), .. }) => Ok(()),
             refused => Err(SealError::Refused(format!("{refused:?}"))),
         }

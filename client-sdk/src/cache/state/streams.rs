@@ -164,6 +164,7 @@ impl CacheState {
                 let map = self.map.current();
                 stream.knows_guesses = map.supports(Feature::Guesses);
                 stream.log.is_compact = map.supports(Feature::CompactLogs);
+                stream.log.amends_creations = map.supports(Feature::AmendedCreations);
             }
             Event::Grant(grant) => self.receive_grant(subtree, grant),
             Event::Durable(ack) => self.acknowledge(subtree, &ack),

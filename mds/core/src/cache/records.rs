@@ -152,14 +152,17 @@ impl<T: Measured> Records<T> {
 
     /// Finds a record, and marks it as used. The caller must not change its size.
     pub fn get(&mut self, ino: Ino) -> Option<&mut T> {
-        if let Some(entry) = self.new.entries.peek(&ino)
-            && (self.added - entry.added_at).saturating_mul(REPLACED_SHARE) > self.size().total() as u64
-            && entry.record.size().total() <= self.max_new
-            && let Some(entry) = self.new.remove(ino)
-        {
-            self.reused.insert(ino, entry);
+        let mut list = &mut self.reused;
+        if let Some(entry) = self.new.entries.peek(&ino) {
+            let all_bytes = self.new.size.total() + list.size.total();
+            let is_later = (self.added - entry.added_at).saturating_mul(REPLACED_SHARE) > all_bytes as u64;
+            if is_later && entry.record.size().total() <= self.max_new {
+                list.insert(ino, self.new.remove(ino)?);
+            } else {
+                list = &mut self.new;
+            }
         }
-        let entry = self.reused.entries.get_mut(&ino).or_else(|| self.new.entries.get_mut(&ino))?;
+        let entry = list.entries.get_mut(&ino)?;
         Some(&mut entry.record)
     }
 

@@ -13,7 +13,6 @@ use smallvec::SmallVec;
 use super::types::{Holders, all_insertions, all_removals, transfers_inode};
 use crate::Namespace;
 use crate::api::{Change, Context, Outcome, Write};
-use crate::cache_delta::CacheDelta;
 use crate::handles::{Handle, HandleChange};
 use crate::inode::{Dentry, decode_inode, encode, is_dir, is_primary, touch, touch_content};
 use crate::interrupt::{OpResult, corrupt};
@@ -38,7 +37,7 @@ impl Namespace {
     /// The `x/` record, which preserves the transaction over a restart.
     pub fn store_transaction(&self, record: &TransactionRecord) -> Change {
         let writes = vec![Write { key: self.key_of(record), value: Some(encode(record)) }];
-        Change { writes, memory: CacheDelta::default(), follow_up: SmallVec::new() }
+        Change { writes, memory: Box::default(), follow_up: Vec::new() }
     }
 
     fn key_of(&self, record: &TransactionRecord) -> Key {

@@ -217,28 +217,31 @@ impl LeasedCopy {
     }
 
     /// Decides an entry, and changes nothing.
-    pub fn decide(&mut self, entry: &LogEntry) -> (Outcome, Access) {
-        let outcome = self.namespace.apply_entry(entry, &Context::of_entry(self.client, entry));
-        let access = self.namespace.access(&outcome);
-        (outcome, access)
+    pub fn decide(&mut self, entry: &LogEntry) -> Outcome {
+        self.namespace.apply_entry(entry, &Context::of_entry(self.client, entry))
     }
 
-    /// Makes the change of an entry that was just decided. Returns the final outcome, without its change.
+    /// Returns the directories whose leases the entry needs that was just decided.
+    pub fn access(&self, outcome: &Outcome) -> Access {
+        self.namespace.access(outcome)
+    }
+
+    /// Makes the change of an entry that was just decided. Leaves the final outcome, without its change.
     ///
     /// If the entry needs a truncate first, the rank does that work when it runs the entry. The copy only
     /// takes the result.
-    pub fn commit(&mut self, entry: &LogEntry, mut outcome: Outcome, batch: BatchId) -> Outcome {
-        loop {
-            match outcome {
-                Outcome::TruncateFirst(_, change) => self.commit_change(change, batch),
-                Outcome::Done(mut done) => {
-                    done.change.take().into_iter().for_each(|change| self.commit_change(change, batch));
-                    self.namespace.evict(EVICTION_STEPS);
-                    return Outcome::Done(done);
-                }
-                other => return other,
+    pub fn commit(&mut self, entry: &LogEntry, outcome: &mut Outcome, batch: BatchId) {
+        while let Outcome::TruncateFirst(ino, _) = *outcome {
+            if let Outcome::TruncateFirst(_, change) = std::mem::replace(outcome, Outcome::Wait(ino)) {
+                self.commit_change(change, batch);
             }
-            outcome = self.decide(entry).0;
+            *outcome = self.decide(entry);
+        }
+        if let Outcome::Done(done) = outcome {
+            if let Some(change) = done.change.take() {
+                self.commit_change(change, batch);
+            }
+            self.namespace.evict(EVICTION_STEPS);
         }
     }
 

@@ -8,7 +8,7 @@ use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{
-    LaterChange, LogEntry, ObjectsWritten, Operation, OperationResult, ReserveObjects, StatResponse, StoreBody,
+    LaterChange, LogEntry, ObjectsWritten, Operation, OperationResult, ReserveObjects, StatResponse,
 };
 use pando_proto::{ClientId, Errno, Ino, MAX_INLINE_BYTES, ShardId};
 
@@ -19,7 +19,7 @@ use crate::data::{self, check_readable, check_writable};
 use crate::inode::{Inode, in_objects, is_file, placement, touch_content};
 use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::object_history::{MAX_WRITTEN_RANGES, ranges_in};
-use crate::ops::set_attr;
+use crate::ops::{set_attr, write_file};
 use crate::view::View;
 
 impl Context {
@@ -38,24 +38,18 @@ impl Namespace {
     /// Decides an entry of a log, as [`apply`](Self::apply) decides an operation. The result of `get_placement` is that
     /// of a stat. `take_inos` needs [`take_inos`](Self::take_inos) in addition.
     pub fn apply_entry(&mut self, entry: &LogEntry, ctx: &Context) -> Outcome {
-        let mut view = View::new(self, ctx);
-        let mut reply = StatResponse::default();
-        let step = match &entry.action {
-            Some(action) if !entry.later_changes.is_empty() => run_merged(&mut view, action, &entry.later_changes),
-            Some(Action::Operation(Operation { op: Some(Op::PutFile(_)) })) => Err(invalid("a log cannot put files")),
-            Some(Action::Operation(operation)) if !operation.opens_handles() => {
-                drop(view);
-                return self.apply(operation, ctx);
+        match &entry.action {
+            Some(Action::Operation(operation)) if entry.later_changes.is_empty() && is_loggable(operation) => {
+                self.apply(operation, ctx)
             }
-            Some(Action::StoreBody(request)) => store_body(&mut view, request),
-            Some(Action::ReserveObjects(request)) => reserve_objects(&mut view, request),
-            Some(Action::ObjectsWritten(request)) => report_objects(&mut view, request),
-            Some(Action::GetPlacement(ino)) => get_placement(&mut view, Ino(*ino), &mut reply),
-            Some(Action::TakeInos(shard)) => check_inos(&view, *shard),
-            Some(Action::Operation(_)) | None => Err(invalid("a log cannot contain this kind of entry")),
-        };
-        let step = step.and_then(|()| view.locate_linked());
-        view.finish(step.map(|()| OperationResult { result: Some(Reply::Stat(reply)) }), &Bytes::new())
+            _ => {
+                let outcome = run(&mut View::new(self, ctx), entry);
+                if entry.new_ino != 0 && matches!(outcome, Outcome::Done(_)) {
+                    self.heat.count(&self.cache, self.config.root);
+                }
+                outcome
+            }
+        }
     }
 
     /// Takes up to `count` consecutive free inode numbers of a shard, for a log.
@@ -64,22 +58,54 @@ impl Namespace {
     }
 }
 
-/// Runs an action and the changes of attributes that have followed it, as one change (R93).
-fn run_merged(view: &mut View<'_>, action: &Action, later_changes: &[LaterChange]) -> OpResult<()> {
+fn is_loggable(operation: &Operation) -> bool {
+    !operation.opens_handles() && !matches!(operation.op, Some(Op::PutFile(_)))
+}
+
+/// Runs an entry that is not just an operation.
+fn run(view: &mut View<'_>, entry: &LogEntry) -> Outcome {
+    let mut reply = StatResponse::default();
+    let step = match &entry.action {
+        Some(action) if !entry.later_changes.is_empty() => run_amended(view, action, &entry.later_changes),
+        Some(Action::StoreBody(request)) => store_body(view, Ino(request.ino), &request.data),
+        Some(Action::ReserveObjects(request)) => reserve_objects(view, request),
+        Some(Action::ObjectsWritten(request)) => report_objects(view, request),
+        Some(Action::GetPlacement(ino)) => get_placement(view, Ino(*ino), &mut reply),
+        Some(Action::TakeInos(shard)) => check_inos(view, *shard),
+        Some(Action::Operation(_)) | None => Err(invalid("a log cannot contain this kind of entry")),
+    };
+    let step = step.and_then(|()| view.locate_linked());
+    view.finish(step.map(|()| OperationResult { result: Some(Reply::Stat(reply)) }), &Bytes::new())
+}
+
+/// Runs an action and the changes that have followed it, as one change (R93).
+fn run_amended(view: &mut View<'_>, action: &Action, later_changes: &[LaterChange]) -> OpResult<()> {
     let refusal = || invalid("the log has merged changes that cannot be merged");
+    // The file that the action has created, until it has its content.
+    let mut new_file = None;
     match action {
         _ if later_changes.len() > MAX_LATER_CHANGES => return Err(refusal()),
-        Action::StoreBody(request) => store_body(view, request)?,
+        Action::StoreBody(request) => store_body(view, Ino(request.ino), &request.data)?,
         Action::Operation(Operation { op: Some(Op::SetAttr(request)) }) if request.size.is_none() => {
             set_attr::run(view, request)?;
         }
+        Action::Operation(Operation { op: Some(Op::WriteFile(request)) }) if request.data.is_empty() => {
+            let reply = write_file::run(view, request)?;
+            new_file = Some(Ino(reply.created.then_some(reply.attr).flatten().ok_or_else(refusal)?.ino));
+        }
         _ => return Err(refusal()),
     }
+    // The load belongs to the directory of a new file, which the cache knows already.
+    let place = view.ns.heat.current;
     for change in later_changes {
-        let request = change.request.as_ref().filter(|request| request.size.is_none()).ok_or_else(refusal)?;
         view.set_now(change.now);
-        set_attr::run(view, request)?;
+        match &change.request {
+            Some(request) if request.size.is_none() => drop(set_attr::run(view, request)?),
+            Some(_) => return Err(refusal()),
+            None => store_body(view, new_file.take().ok_or_else(refusal)?, &change.body)?,
+        }
     }
+    view.ns.heat.current = place;
     Ok(())
 }
 
@@ -122,16 +148,15 @@ fn check_unprivileged(view: &View<'_>, inode: &Inode) -> OpResult<()> {
     if data::outranks_caller(view, inode) { Err(Errno::EPERM.into()) } else { Ok(()) }
 }
 
-fn store_body(view: &mut View<'_>, request: &StoreBody) -> OpResult<()> {
-    let ino = Ino(request.ino);
+fn store_body(view: &mut View<'_>, ino: Ino, data: &Bytes) -> OpResult<()> {
     let mut inode = writable_file(view, ino)?;
     check_unprivileged(view, &inode)?;
-    inode.size = request.data.len() as u64;
+    inode.size = data.len() as u64;
     if in_objects(&inode) || !(1..=MAX_INLINE_BYTES).contains(&inode.size) {
         return Err(invalid("the file is in objects, or the body is empty or too large"));
     }
     touch_content(&mut inode, view.now());
-    view.put_body(ino, Some(request.data.clone()));
+    view.put_body(ino, Some(data.clone()));
     view.put_inode(ino, Arc::new(inode));
     Ok(())
 }

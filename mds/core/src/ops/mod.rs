@@ -33,7 +33,7 @@ mod trash;
 mod unlink;
 pub(crate) mod usage;
 mod write;
-mod write_file;
+pub(crate) mod write_file;
 pub(crate) mod xattr;
 
 use bytes::Bytes;
@@ -50,7 +50,7 @@ use crate::view::View;
 impl Namespace {
     /// Decides an operation. Changes nothing but the order of the LRU lists.
     pub fn apply(&mut self, op: &Operation, ctx: &Context) -> Outcome {
-        let outcome = run(View::new(self, ctx), op);
+        let outcome = run(&mut View::new(self, ctx), op);
         if let Outcome::Done(done) = &outcome {
             self.count_file(op.op.as_ref(), done);
             self.heat.count(&self.cache, self.config.root);
@@ -60,8 +60,8 @@ impl Namespace {
 }
 
 /// Runs one operation.
-fn run(mut view: View<'_>, operation: &Operation) -> Outcome {
-    let v = &mut view;
+fn run(view: &mut View<'_>, operation: &Operation) -> Outcome {
+    let v = &mut *view;
     let (step, path) = match &operation.op {
         None => (Err(invalid("the operation is empty or of a newer kind")), None),
 
@@ -109,8 +109,8 @@ fn run(mut view: View<'_>, operation: &Operation) -> Outcome {
         Some(Op::Reclaim(r)) => (reclaim::run(v, r).map(Reply::Reclaim), None),
     };
     let step = step.and_then(|reply| {
-        crate::snapshots::keep_for_writer(&mut view, operation, &reply)?;
-        crate::object_writers::mark_written_file(&mut view, operation.op.as_ref())?;
+        crate::snapshots::keep_for_writer(view, operation, &reply)?;
+        crate::object_writers::mark_written_file(view, operation.op.as_ref())?;
         view.locate_linked()?;
         Ok(OperationResult { result: Some(reply) })
     });

@@ -178,36 +178,43 @@ impl View<'_> {
 
     /// Takes the staged change. `None` if nothing was staged.
     pub fn take_change(&mut self) -> Option<Change> {
-        let mut memory = std::mem::take(&mut self.delta);
+        if self.delta.is_empty() && self.records.is_empty() && self.follow_up.is_empty() {
+            return None;
+        }
+        let mut memory = Box::new(std::mem::take(&mut self.delta));
         self.keep_range_records(&memory);
         self.keep_clone_records(&mut memory);
         self.keep_versions(&mut memory);
         // The bodies come first, because their inodes say where they go.
         let bodies = self.place_bodies(&mut memory);
-        let mut writes = Vec::with_capacity(
-            memory.inodes.len() + memory.names.len() + memory.bodies.len() + memory.links.len() + self.records.len(),
-        );
-        let record = |inode: &Inode| if self.ns.config.stores_records { encode(inode) } else { Bytes::new() };
-        for staged in &memory.inodes {
-            writes.push(Write { key: Key::Inode(staged.ino), value: staged.inode.as_deref().map(record) });
-        }
-        for (dir, name, value) in &memory.names {
-            writes.push(Write { key: Key::Dentry(*dir, name.clone()), value: value.map(inode::encode_dentry) });
-        }
-        for (ino, link, value) in &memory.links {
-            let (dir, name) = split_link(link);
-            let value = value.map(|_| encode(&pando_proto::mds::BackLinkRecord {}));
-            writes.push(Write { key: Key::BackLink(*ino, dir, name), value });
-        }
-        writes.extend(bodies);
-        // Several inodes of a shard may leave the same mark.
-        let mut marks = BTreeSet::new();
-        let records =
-            self.records.drain(..).filter(|(key, _)| !matches!(key, Key::ChangeMark(..)) || marks.insert(key.clone()));
-        writes.extend(records.map(|(key, value)| Write { key, value }));
-        let follow_up = std::mem::take(&mut self.follow_up);
-        let keeps_memory = memory.handles.is_empty() && memory.blocked.is_empty() && memory.deferred_orphans.is_empty();
-        let idle = writes.is_empty() && keeps_memory && follow_up.is_empty();
-        (!idle).then_some(Change { writes, memory, follow_up })
+        let records = std::mem::take(&mut self.records);
+        let writes = if self.ns.config.stores_records { writes_of(&memory, bodies, records) } else { Vec::new() };
+        Some(Change { writes, memory, follow_up: std::mem::take(&mut self.follow_up) })
     }
+}
+
+/// Returns the writes of a change. `records` are those that the cache does not hold.
+fn writes_of(memory: &CacheDelta, bodies: SmallVec<[Write; 2]>, records: Vec<(Key, Option<Bytes>)>) -> Vec<Write> {
+    // The shell adds the position of a log.
+    let mut writes = Vec::with_capacity(
+        memory.inodes.len() + memory.names.len() + bodies.len() + memory.links.len() + records.len() + 1,
+    );
+    for staged in &memory.inodes {
+        writes.push(Write { key: Key::Inode(staged.ino), value: staged.inode.as_deref().map(encode) });
+    }
+    for (dir, name, value) in &memory.names {
+        writes.push(Write { key: Key::Dentry(*dir, name.clone()), value: value.map(inode::encode_dentry) });
+    }
+    for (ino, link, value) in &memory.links {
+        let (dir, name) = split_link(link);
+        let value = value.map(|_| encode(&pando_proto::mds::BackLinkRecord {}));
+        writes.push(Write { key: Key::BackLink(*ino, dir, name), value });
+    }
+    writes.extend(bodies);
+    // Several inodes of a shard may leave the same mark.
+    let mut marks = BTreeSet::new();
+    let records =
+        records.into_iter().filter(|(key, _)| !matches!(key, Key::ChangeMark(..)) || marks.insert(key.clone()));
+    writes.extend(records.map(|(key, value)| Write { key, value }));
+    writes
 }

@@ -144,12 +144,13 @@ proptest! {
                 2 => Some(Action::ObjectsWritten(ObjectsWritten { ino, size: a, written: b, ranges: vec![a, b, b], raises_version: a < b })),
                 3 => Some(Action::GetPlacement(ino)),
                 4 => Some(Action::TakeInos(a as u32)),
-                5 => Some(Action::Operation(Operation { op: Some(write_file(&format!("{a}"), b"x")) })),
+                5 => Some(Action::Operation(Operation { op: Some(write_file(&format!("{a}"), &b"x"[..b as usize % 2])) })),
                 _ => None,
             };
             let target = Some(Target { base: ino, ..Target::default() });
             let request = SetAttrRequest { target, mode: Some(a as u32), size: (a % 5 == 1).then_some(b), ..Default::default() };
-            let later_changes = vec![LaterChange { now: b as i64, request: Some(request) }; (now % 4).pow(2) as usize];
+            let body = vec![7; b as usize % 300_000].into();
+            let later_changes = vec![LaterChange { now: b as i64, request: (a % 3 > 0).then_some(request), body }; (now % 4).pow(2) as usize];
             let entry = LogEntry { now: now as i64, new_ino: b, inline_limit: a, action, later_changes, keeps_parent_times: a % 2 == 0 };
             let outcome = rig.ns.apply_entry(&entry, &Context::of_entry(ClientId(1), &entry));
             // The rank refuses new inode numbers that it has not given to the log (R36).

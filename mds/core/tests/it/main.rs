@@ -15,6 +15,7 @@ mod hostile;
 mod inline_limits;
 mod inodes;
 mod links;
+mod logs;
 mod model;
 mod names;
 mod object_history;
