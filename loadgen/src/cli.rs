@@ -379,8 +379,9 @@ impl Cli {
             Command::Delay(args) => args.run(),
             Command::Floor(args) => args.run(),
             Command::Experiment(ExperimentCommand::All(args)) => {
-                let (report, page) = posts::run(&args, measure_part)?;
-                publish_with(&report, &page, Some(&args.html), args.json.as_deref())
+                let (report, page, failure) = posts::run(&args, measure_part)?;
+                let code = publish_with(&report, &page, Some(&args.html), args.json.as_deref())?;
+                failure.map_or(Ok(code), Err)
             }
             Command::Experiment(ExperimentCommand::MultiMds(args)) => args.common.finish(multi_mds::run(&args)?),
             Command::Experiment(ExperimentCommand::InlineLimit(args)) => args.common.finish(inline_limit::run(&args)?),

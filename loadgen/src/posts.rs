@@ -113,11 +113,11 @@ fn check_needs(posts: &[Post]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Repeats the posts, in the order of their years.
+/// Repeats the posts, in the order of their years. If one fails, the others still run, and its error is the third value.
 ///
 /// # Errors
-/// A need is not met, or a part could not run.
-pub(crate) fn run(options: &Options, measure: Measure) -> anyhow::Result<(Report, Page)> {
+/// A need is not met.
+pub(crate) fn run(options: &Options, measure: Measure) -> anyhow::Result<(Report, Page, Option<anyhow::Error>)> {
     let is_chosen = |post: &Post| options.posts.is_empty() || options.posts.contains(post);
     let posts = Vec::from_iter(Post::value_variants().iter().copied().filter(is_chosen));
     check_needs(&posts).context("this machine cannot repeat all posts: correct that, or choose others with --posts")?;
@@ -135,14 +135,19 @@ pub(crate) fn run(options: &Options, measure: Measure) -> anyhow::Result<(Report
         page.bad("This run has used --smoke, so its figures mean nothing.");
     }
     let mut run = Run { options, measure, report, page, parts: Vec::new(), details: Vec::new() };
+    let mut failure = None;
     for post in posts {
         let began = Instant::now();
-        match post {
+        let outcome = match post {
             Post::Streams => streams::repeat(&mut run),
             Post::Inline => inline::repeat(&mut run),
             Post::Store => store::repeat(&mut run),
             Post::Ranks => ranks::repeat(&mut run),
-        }?;
+        };
+        if let Err(error) = outcome {
+            run.page.bad(&format!("This part has failed: {error:#}"));
+            failure.get_or_insert(error);
+        }
         for (command, page) in run.details.drain(..) {
             run.page.details(&command, &page);
         }
@@ -155,7 +160,7 @@ pub(crate) fn run(options: &Options, measure: Measure) -> anyhow::Result<(Report
     }
     report.sum_up();
     report.set("parts", parts);
-    Ok((report, page))
+    Ok((report, page, failure))
 }
 
 /// Returns a row of a table.

@@ -338,7 +338,8 @@ impl Log {
         let mut group = Vec::with_capacity(self.unsent_len().min(MAX_LOG_ENTRIES));
         let mut bytes = 0;
         for entry in self.released.range(self.sent..).take(MAX_LOG_ENTRIES) {
-            if bytes >= GROUP_BYTES {
+            // The largest entry beside a full group would exceed the size of a request.
+            if !group.is_empty() && bytes + entry.bytes > GROUP_BYTES {
                 break;
             }
             bytes += entry.bytes;

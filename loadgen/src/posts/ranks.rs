@@ -6,9 +6,9 @@ use crate::report::chart;
 
 /// The kinds of clients, with the options for each. The shares are so small that even three ranks are the bottleneck.
 const CLIENTS: [(&str, &str); 3] = [
-    ("no cache", "--clients 8,16 --trace small --rank-cpu 10 --think-us 0"),
-    ("cache", "--clients 8,16 --trace medium --cache --rank-cpu 8 --think-us 0"),
-    ("no cache, small ranks", "--clients 16 --trace small --rank-cpu 10 --think-us 0 --mds-cache-mib 24"),
+    ("no cache", "--clients 8,16 --trace small --rank-cpu 6 --think-us 0"),
+    ("cache", "--clients 8,16 --trace medium --cache --rank-cpu 6 --think-us 0"),
+    ("no cache, small ranks", "--clients 16 --trace small --rank-cpu 6 --think-us 0 --mds-cache-mib 24"),
 ];
 const TINY: [(&str, &str); 1] = [("no cache", "--clients 2 --trace small --phases unpack --rank-cpu 50 --think-us 0")];
 /// With three servers and 16 clients, the post has saved 74 % of the time, and 84 % of the waits.

@@ -233,6 +233,15 @@ fn r93_a_creation_carries_one_body_if_the_ranks_know_that() {
 }
 
 #[test]
+fn r38_a_group_takes_no_entry_that_would_make_it_too_large() {
+    let mut log = Log::default();
+    for (batch, bytes) in (1..).zip([GROUP_BYTES / 2, GROUP_BYTES / 3, GROUP_BYTES + 1, 1]) {
+        log.append(BatchId(batch), entry(Action::StoreBody(StoreBody { ino: MARKER.0, data: vec![0; bytes].into() })));
+    }
+    assert_eq!([(); 4].map(|()| send(&mut log).len()), [2, 1, 1, 0]);
+}
+
+#[test]
 fn r93_no_change_is_merged_across_the_close_of_a_large_file() {
     let mut log = amending_log();
     add(&mut log, 1, [reserve(LARGE), store(MARKER)], false);

@@ -1,5 +1,6 @@
 //! Steps of the state without a runtime. Each test plays the rank and the shell, and compares all effects of a step.
 
+mod amend;
 mod recall;
 mod seal;
 

@@ -58,7 +58,7 @@ fn r92_programs_on_a_cold_mount_need_few_round_trips() {
 #[ignore = "slow: .ci/soak runs it"]
 fn r93_an_unpacked_file_costs_few_entries_and_no_round_trip_of_its_own() {
     let Some(figures) = Figures::of("--rows untar,temporary") else { return };
-    figures.check("tar x", "entries a file", 2.5);
+    figures.check("tar x", "entries a file", 1.6);
     figures.check_trips("tar x of images with labels", 24.0, RENEWALS);
     figures.check_trips("writes to an unlinked file", 20.0, RENEWALS);
 }
