@@ -26,7 +26,8 @@ use super::{EngineError, EngineKind};
 /// - 3: the engine `fjall` writes object data into segment files.
 /// - 4: the engine `fjall` writes the bodies of small files into segment files too.
 /// - 5: the engine `fjall` may compress objects and bodies.
-pub const FORMAT: u32 = 5;
+/// - 6: the engine `fjall` lets small bodies share pages.
+pub const FORMAT: u32 = 6;
 const SUPERBLOCK: &str = "pando-osd.toml";
 const SUPERBLOCK_NEW: &str = "pando-osd.toml.new";
 const LOCK: &str = "pando-osd.lock";

@@ -7,7 +7,7 @@
 //! - A small write is a part of the log entry. Later it is written into the segment, over the old page if there is one.
 //! - A commit lists the addresses that it frees. Later they become holes, and a segment without pages is deleted.
 //! - With compression, up to 16 pages of a large write become one *frame*, which takes fewer addresses. See `frames`.
-//! - The bodies of small files have pages too, at addresses of their own. See `bodies`.
+//! - The bodies of small files have pages too, at addresses of their own. See `bodies` and `shared_pages`.
 //!
 //! Directories of formats 1 and 2 have blocks of 16 KiB in the tree. A block stays there until one of its pages changes.
 
@@ -20,7 +20,9 @@ mod readers;
 mod reclaim;
 mod row;
 mod segments;
+mod shared_pages;
 mod sizes;
+mod stub;
 mod view;
 
 pub(super) use allocator::Allocator;

@@ -27,6 +27,10 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 /// keep deletes from the tree until a segment is full.
 const MAX_PENDING_DELAYS: u32 = 5;
 
+/// Bodies leave shared pages only if the disk has so many times their bytes to spare. Each is written twice, and no delete
+/// must fail because of them.
+const EVACUATION_FACTOR: u64 = 4;
+
 /// State of the thread.
 #[derive(Default)]
 struct FlushProgress {
@@ -172,7 +176,7 @@ impl BufferedTree {
         }
     }
 
-    /// Writes one batch into the tree, as [`Tree::apply`] does. Large bodies go into pages first (R84).
+    /// Writes one batch into the tree, as [`Tree::apply`] does. Bodies go into pages first (R84).
     ///
     /// # Errors
     /// The errors are those of [`Tree::apply`].
@@ -187,15 +191,33 @@ impl BufferedTree {
         }
         let mut supply = self.bodies.lock();
         supply.check()?;
-        let plan = BodyPlan::new(changes.iter().copied(), supply.allocator, self.compression.is_on(), |key| {
-            self.tree.stored_record(key)
-        });
+        let plan =
+            BodyPlan::new(changes, supply.allocator, self.compression.is_on(), |key| self.tree.stored_record(key));
         supply.write(&self.tree, &self.segments, plan.allocator, &plan.pages)?;
         let outcome = self.tree.apply(plan.changes.iter(), replaced_bytes, log_number);
         supply.settle(&self.tree, plan.allocator, outcome)?;
         self.saved_body_bytes.store(plan.allocator.saved_bytes, Ordering::Relaxed);
         // The log names no page of a body, so these pages are free at once.
         self.add_freed(FreedPages::among(plan.changes[changes.len()..].iter()));
+        Ok(())
+    }
+
+    /// Moves the remaining bodies of some shared pages into the tree, and frees these pages (R162).
+    ///
+    /// # Errors
+    /// The errors are those of [`Tree::apply`].
+    pub fn evacuate(&self, list: &FreedPages) -> Result<(), EngineError> {
+        // The lock keeps these bodies as they are.
+        let mut supply = self.bodies.lock();
+        supply.check()?;
+        let plan = BodyPlan::evacuate(list, supply.allocator, &self.segments, |key| self.tree.stored_record(key));
+        let moved = plan.changes.iter().filter(|change| changes_body(change)).flat_map(|change| &change.value);
+        if moved.map(|value| value.len() as u64).sum::<u64>() * EVACUATION_FACTOR > self.tree.spare_bytes() {
+            return Err(EngineError::Full);
+        }
+        let outcome = self.tree.apply(plan.changes.iter(), 0, None);
+        supply.settle(&self.tree, plan.allocator, outcome)?;
+        self.add_freed(FreedPages::among(plan.changes.iter()));
         Ok(())
     }
 

@@ -12,6 +12,8 @@ use crate::background::BackgroundThread;
 /// The time between two rounds, and after an error.
 const INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Lists of shared pages that one round evacuates.
+const MAX_EVACUATIONS: usize = 32;
 
 /// Starts the thread. Dropping the handle ends the thread; the tree keeps the remaining lists for the next start.
 pub(super) fn start(buffered: Arc<BufferedTree>) -> Result<BackgroundThread, EngineError> {
@@ -24,15 +26,20 @@ fn run(buffered: &BufferedTree, stopped: &mpsc::Receiver<()>) {
     while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         pause = INTERVAL;
         // On a full disk, a later batch may free the space that an earlier one needs.
-        let freed = buffered.take_freed();
+        let (mut shared, freed): (Vec<_>, Vec<_>) = buffered.take_freed().into_iter().partition(FreedPages::are_shared);
+        // The next round frees the evacuated pages, which makes room for further bodies.
+        buffered.add_freed(shared.drain(shared.len().min(MAX_EVACUATIONS)..));
         let mut rest = &freed[..];
-        while !rest.is_empty() {
-            let (lists, later) = rest.split_at(FreedPages::batch_length(rest));
-            rest = later;
+        let batches = std::iter::from_fn(|| rest.split_off(..FreedPages::batch_length(rest)));
+        for lists in batches.chain(shared.chunks(1)) {
             if stopped.try_recv() == Err(TryRecvError::Disconnected) {
                 return;
             }
-            let Err(error) = reclaim_batch(buffered, lists) else { continue };
+            let outcome = match lists {
+                [list] if list.are_shared() => buffered.evacuate(list),
+                _ => reclaim_batch(buffered, lists),
+            };
+            let Err(error) = outcome else { continue };
             // The lists are tried again in the next round. An error that repeats is logged once.
             buffered.add_freed(lists.iter().cloned());
             pause = RETRY_DELAY;

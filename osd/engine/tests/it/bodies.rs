@@ -103,3 +103,82 @@ fn r84_a_read_never_meets_the_holes_of_a_replaced_body() {
         }
     });
 }
+
+const SMALL_BODIES: u64 = 2000;
+
+/// Returns a body of 300 to 3,700 bytes.
+fn small_body(number: u64) -> Vec<u8> {
+    random_bytes(number, 300 + number * 7919 % 3400)
+}
+
+/// Returns a store whose tree has 4 MB of small bodies.
+fn with_small_bodies() -> Store {
+    let mut store = Store::new(EngineKind::Fjall);
+    for numbers in Vec::from_iter(0..SMALL_BODIES).chunks(100) {
+        store.commit(numbers.iter().map(|number| put(&body_key(*number), &small_body(*number))).collect());
+    }
+    store.reopen();
+    store
+}
+
+fn delete_bodies(numbers: impl Iterator<Item = u64>) -> Vec<Change> {
+    numbers.map(|number| Change::Delete { key: body_key(number) }).collect()
+}
+
+#[test]
+fn r162_small_bodies_share_pages_which_are_freed_when_some_of_them_go() {
+    let mut store = with_small_bodies();
+    let extents = store.path().join("extents");
+    assert!((3 * MIB..4 * MIB + MIB / 4).contains(&bytes_on_disk(&extents)), "{}", bytes_on_disk(&extents));
+    assert!(bytes_on_disk(&store.path().join("fjall/keyspaces")) < MIB);
+
+    let is_kept = |number: &u64| number.is_multiple_of(5);
+    store.commit(delete_bodies((0..SMALL_BODIES).filter(|number| !is_kept(number))));
+    store.crash();
+    // Only pages without a deleted body stay, and the space for the next ones.
+    wait_until_at_most(&extents, MIB / 2);
+    for number in 0..SMALL_BODIES {
+        let expected = is_kept(&number).then(|| small_body(number).into());
+        assert!(store.engine().get(PG, &body_key(number)).unwrap() == expected, "body {number}");
+    }
+}
+
+#[test]
+fn r162_a_shared_page_with_damaged_keys_keeps_its_other_bodies() {
+    let mut store = with_small_bodies();
+    let segment = File::options().write(true).open(first_segment(&store)).unwrap();
+    // The first key of each of the first hundred pages begins there.
+    (1..=100).for_each(|page| segment.write_all_at(b"rot", page * 4096 + 7).unwrap());
+    store.commit(delete_bodies((0..SMALL_BODIES).filter(|number| !number.is_multiple_of(5))));
+    store.reopen();
+    wait_until_at_most(&store.path().join("extents"), MIB);
+    for number in (0..SMALL_BODIES).step_by(5) {
+        assert!(store.engine().get(PG, &body_key(number)).unwrap().unwrap() == small_body(number), "body {number}");
+    }
+}
+
+#[test]
+fn i10_a_damaged_piece_is_an_error_also_after_it_has_left_its_page() {
+    let mut store = with_small_bodies();
+    let segment = File::options().write(true).open(first_segment(&store)).unwrap();
+    (1..=100).for_each(|page| segment.write_all_at(b"rot", page * 4096 + 2000).unwrap());
+    let damaged = |store: &Store| {
+        let is_damaged = |number: &u64| match store.engine().get(PG, &body_key(*number)) {
+            Ok(body) => {
+                assert!(body.is_none_or(|body| body == small_body(*number)), "body {number}");
+                false
+            }
+            Err(error) => {
+                assert!(matches!(error, EngineError::Corrupt { .. }), "{error}");
+                true
+            }
+        };
+        Vec::from_iter((0..SMALL_BODIES).filter(is_damaged))
+    };
+    let before = damaged(&store);
+    assert!(before.len() >= 100, "{before:?}");
+    store.commit(delete_bodies((0..SMALL_BODIES).filter(|number| !before.contains(number))));
+    store.reopen();
+    wait_until_at_most(&store.path().join("extents"), MIB / 2);
+    assert_eq!(damaged(&store), before);
+}

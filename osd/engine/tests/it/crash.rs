@@ -1,6 +1,7 @@
 //! `kill -9` in the middle of commits: all acknowledged commits survive, and each commit is complete or absent (I1,
 //! I10).
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -33,6 +34,12 @@ fn body_bytes(number: u64) -> usize {
     if number.div_ceil(3).is_multiple_of(4) { 200_000 } else { 20_000 }
 }
 
+/// Returns the bodies of a transaction that share pages. The first stays, and later transactions replace the others.
+fn small_bodies(number: u64) -> impl Iterator<Item = (Bytes, Vec<u8>)> {
+    let numbers = [100 + number, 50 + number % 30, 10 + number % 30];
+    numbers.into_iter().map(move |of_key| (body_key(of_key), pattern(number + of_key, 1300)))
+}
+
 /// Returns the commit after `last`: three transactions with the next three numbers.
 fn transactions(last: u64) -> Vec<Transaction> {
     (last + 1..=last + 3)
@@ -45,6 +52,7 @@ fn transactions(last: u64) -> Vec<Transaction> {
                 put(&body_key(number % OVERWRITTEN), &pattern(number, body_bytes(number))),
                 write(made_once, 0, &pattern(number, MADE_ONCE_BYTES)),
             ];
+            changes.extend(small_bodies(number).map(|(key, value)| put(&key, &value)));
             if number > 20 {
                 changes.push(Change::Forget { object: object(OVERWRITTEN + number - 20) });
             }
@@ -113,6 +121,10 @@ fn check(engine: &dyn Engine, acknowledged: u64) {
     for number in last.saturating_sub(2).max(1)..=last {
         let body = engine.get(PG, &body_key(number % OVERWRITTEN)).unwrap().unwrap();
         assert!(body == pattern(number, body_bytes(number)), "the body is not that of transaction {number}");
+    }
+    let bodies: BTreeMap<_, _> = (1..=last).flat_map(small_bodies).collect();
+    for (key, body) in bodies {
+        assert!(engine.get(PG, &key).unwrap().unwrap() == body, "the small body {key:?} after transaction {last}");
     }
     let mut objects: Vec<_> = (last.saturating_sub(2)..=last)
         .filter(|number| *number > 0)

@@ -24,7 +24,7 @@ fn key() -> impl Strategy<Value = Bytes> {
 }
 
 fn body_key() -> impl Strategy<Value = Bytes> {
-    (0u64..3).prop_map(crate::bodies::body_key)
+    (0u64..6).prop_map(crate::bodies::body_key)
 }
 
 fn object() -> impl Strategy<Value = ObjectKey> {
@@ -64,7 +64,12 @@ fn change() -> impl Strategy<Value = Change> {
 
 fn transaction() -> impl Strategy<Value = Transaction> {
     let pg = prop_oneof![Just((1, 0)), Just((1, u32::MAX)), Just((2, 0))];
-    (pg, vec(change(), 1..6))
+    // Some of these bodies share pages.
+    let small_body = (body_key(), 0..3000usize, any::<u8>()).prop_map(|(key, length, seed)| Change::Put {
+        key,
+        value: pando_test_support::half_noise(seed.into(), length).into(),
+    });
+    (pg, prop_oneof![4 => vec(change(), 1..6), 1 => vec(small_body, 8..20)])
         .prop_map(|((pool, index), changes)| Transaction { pg: PgId { pool: PoolId(pool), index }, changes })
 }
 

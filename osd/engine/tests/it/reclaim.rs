@@ -146,6 +146,12 @@ fn i9_fjall_frees_each_fifth_body() {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
+fn r162_fjall_frees_each_second_body_of_shared_pages() {
+    delete_some(EngineKind::Fjall, Values::Bodies(1300), 2);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
 fn i9_fjall_frees_each_fifth_object() {
     delete_some(EngineKind::Fjall, Values::Objects(64 << 10), 5);
 }

@@ -13,6 +13,9 @@ use crate::view::KeyValues;
 /// First address, and first number of a list, of the bodies. Objects reach it after 2 EiB of writes.
 pub(super) const FIRST_OF_BODIES: u64 = 1 << 49;
 
+/// Shared pages that one batch evacuates. Even a small full disk has space for their bodies.
+const MAX_EVACUATED_PAGES: usize = 128;
+
 /// The next numbers of a store. Each commit that changes them stores them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Allocator {
@@ -74,6 +77,19 @@ impl Allocator {
             pages.push((self.take_address(), bytes.split_to(bytes.len().min(super::PAGE_BYTES))));
         }
         first
+    }
+
+    /// Returns the values that list shared pages for their evacuation (R162). The addresses are in order.
+    pub(super) fn list_left_pages(&mut self, addresses: &[u64]) -> Vec<(Vec<u8>, Bytes)> {
+        let mut values = Vec::new();
+        for addresses in addresses.chunks(MAX_EVACUATED_PAGES) {
+            let ranges = Vec::from_iter(addresses.iter().map(|address| *address..address + 1));
+            for list in encode_lists(&ranges) {
+                values.push((KeyKind::Left.numbered(self.next_list), list));
+                self.next_list += 1;
+            }
+        }
+        values
     }
 
     /// Ends a commit that began with the state `before`. Returns its values for the freed addresses and for the new

@@ -1,130 +1,30 @@
 //! Bodies of small files in pages, so that merges of the tree do not write them again and again (R84).
 //!
-//! The log and the pending changes have each body as a whole. On its way into the tree, a large body is cut into a
-//! *head* and the rest. The rest goes into new pages, and the tree gets a *stub* in place of the record's value:
-//!
-//! ```text
-//! inverted checksum u32, first address u64, bytes in the pages u32, head
-//! ```
-//!
-//! The head and the pages together are the sealed value, so its own checksum covers the pages. No whole value has an
-//! inverted checksum, which tells the two forms apart.
-//!
-//! A compressed body always has a stub, also if it needs no page (R144). The first bytes of its head are not compressed.
-//!
-//! ```text
-//! checksum xor 0x55555555 u32, packing, first address u64, bytes in the pages u32, head
-//! ```
+//! The log and the pending changes have each body as a whole. On its way into the tree, a body is cut into a *head* and
+//! the rest. The rest goes into new pages, and the tree gets a [`Stub`] in place of the record's value. What is too small
+//! for a page of its own goes into a [shared one](super::shared_pages).
 
-use std::io::ErrorKind;
+use std::collections::BTreeSet;
 use std::ops::Range;
 
-use bytes::{Buf as _, BufMut as _, Bytes};
-use pando_osd_core::keys::BODY_HEAD_BYTES;
+use bytes::Bytes;
 
 use super::segments::push_range;
-use super::{Allocator, PAGE_BYTES, Segments};
+use super::shared_pages::{self, Candidate};
+use super::stub::{MAX_PACKED_BYTES, MIN_HEAD_BYTES, STUB_BYTES, Stub};
+use super::{Allocator, FreedPages, PAGE_BYTES, Segments};
 use crate::EngineError;
 use crate::compression::{MIN_GAIN_DIVISOR, Packing};
 use crate::fjall::sealed::SealedChange;
 use crate::format::{self, SEAL_BYTES, Space};
 use crate::view::{KeyRange, KeyValues, Visitor};
 
-/// Bytes of a sealed value that stay in the tree in any case, so that a scan of the heads reads no page.
-const MIN_HEAD_BYTES: usize = SEAL_BYTES + BODY_HEAD_BYTES;
 /// The last page may be incomplete if that wastes at most this part of the body's size.
 const WASTE_DIVISOR: usize = 16;
 /// So many bytes stay in the head rather than take a page.
 const MAX_SMALL_REST_BYTES: usize = 512;
-/// The sizes of the bodies that are compressed. A smaller one would gain little, and no inline file is larger.
+/// A smaller body would gain little from compression.
 const MIN_PACKED_BYTES: usize = 512;
-const MAX_PACKED_BYTES: usize = 1 << 20;
-/// The masks for the checksums of the two kinds of stubs.
-const PLAIN_STUB: u32 = u32::MAX;
-const PACKED_STUB: u32 = 0x5555_5555;
-/// Bytes of a stub beside its head, at most.
-const STUB_BYTES: usize = 29;
-
-/// The value of a record whose larger part is in pages.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Stub {
-    address: u64,
-    paged_bytes: u32,
-    head: Bytes,
-    /// The compression of all that follows the first [`MIN_HEAD_BYTES`].
-    packing: Option<Packing>,
-}
-
-impl Stub {
-    fn encode(&self, key: &[u8]) -> Bytes {
-        let mut fields = Vec::with_capacity(STUB_BYTES + self.head.len());
-        if let Some(packing) = self.packing {
-            packing.encode(&mut fields);
-        }
-        fields.put_u64_le(self.address);
-        fields.put_u32_le(self.paged_bytes);
-        fields.put_slice(&self.head);
-        let mask = if self.packing.is_some() { PACKED_STUB } else { PLAIN_STUB };
-        let checksum = mask ^ format::checksum(Space::Records, key, &fields);
-        [&checksum.to_le_bytes()[..], &fields].concat().into()
-    }
-
-    /// Returns `None` for a whole value, and for a damaged one.
-    fn decode(key: &[u8], stored: &Bytes) -> Option<Self> {
-        let mut fields = format::is_body(key).then(|| stored.clone())?;
-        let checksum = fields.try_get_u32_le().ok()?;
-        let packing = match checksum ^ format::checksum(Space::Records, key, &fields) {
-            PLAIN_STUB => None,
-            PACKED_STUB => Some(Packing::decode(&mut fields, MAX_PACKED_BYTES)?),
-            _ => return None,
-        };
-        let address = fields.try_get_u64_le().ok()?;
-        let paged_bytes = fields.try_get_u32_le().ok()?;
-        (fields.len() >= MIN_HEAD_BYTES).then_some(Self { address, paged_bytes, head: fields, packing })
-    }
-
-    fn saved_bytes(&self) -> u64 {
-        self.packing.map_or(0, |packing| (packing.plain_bytes - packing.packed_bytes).into())
-    }
-
-    /// Returns the sealed value for the bytes of the head and of the pages, or no bytes if they cannot be decoded.
-    fn unpack(&self, stored: Vec<u8>) -> Bytes {
-        let Some(packing) = self.packing else { return stored.into() };
-        let mut value = stored[..MIN_HEAD_BYTES].to_vec();
-        value.resize(MIN_HEAD_BYTES + packing.plain_bytes as usize, 0);
-        if packing.unpack(&stored[MIN_HEAD_BYTES..], &mut value[MIN_HEAD_BYTES..]) {
-            value.into()
-        } else {
-            Bytes::new()
-        }
-    }
-
-    fn addresses(&self) -> Range<u64> {
-        self.address..self.address + u64::from(self.paged_bytes).div_ceil(PAGE_BYTES as u64)
-    }
-
-    /// Returns the whole sealed value.
-    fn read(&self, key: &[u8], segments: &Segments) -> Result<Bytes, EngineError> {
-        let addresses = self.addresses();
-        let mut value = self.head.to_vec();
-        value.resize(self.head.len() + addresses.clone().count() * PAGE_BYTES, 0);
-        let read = segments.read(self.address, &mut value[self.head.len()..]);
-        value.truncate(self.head.len() + self.paged_bytes as usize);
-        let value = self.unpack(value);
-        match read {
-            Ok(()) if format::unseal(Space::Records, key, &value).is_ok() => Ok(value),
-            // Another attempt may succeed.
-            Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
-                Err(EngineError::Io(format!("cannot read {}: {error}", format::describe(Space::Records, key))))
-            }
-            _ if addresses.is_empty() => Err(format::corrupt(Space::Records, key)),
-            _ => {
-                let cause = segments.diagnose(addresses.end - 1);
-                Err(EngineError::Corrupt { what: format!("{} ({cause})", format::describe(Space::Records, key)) })
-            }
-        }
-    }
-}
 
 /// Returns how many of the last bytes of a sealed value go into pages.
 fn paged_bytes(sealed_bytes: usize) -> usize {
@@ -149,9 +49,36 @@ pub fn changes_body(change: &SealedChange) -> bool {
     change.space == Space::Records && format::is_body(&change.key)
 }
 
+/// Returns the stub of a key, if it has one. `stored` returns the present value of a key in the tree.
+fn stub_of(
+    key: &[u8],
+    stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
+) -> Result<Option<Stub>, EngineError> {
+    Ok(stored(key).or_else(|_| stored(key))?.and_then(|value| Stub::decode(key, &value)))
+}
+
+/// Returns the changes that move the remaining pieces of a shared page into the tree. Returns `None` if it is not certain
+/// which bodies have a piece there, or if the page is a hole already.
+fn moves_out_of(
+    address: u64,
+    segments: &Segments,
+    stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
+) -> Option<Vec<SealedChange>> {
+    let page = shared_pages::read(segments, address).ok()?;
+    let is_here = |stub: &Stub| stub.piece.is_some_and(|piece| piece.address == address);
+    let mut moves = Vec::new();
+    for key in shared_pages::keys_in(address, page.clone())? {
+        if let Some(mut stub) = stub_of(&key, &stored).ok()?.filter(is_here) {
+            stub.take_piece_from(&page);
+            moves.push(SealedChange { space: Space::Records, value: Some(stub.encode(&key)), key });
+        }
+    }
+    Some(moves)
+}
+
 /// The writes that bring one batch of changes into the tree.
 pub struct BodyPlan {
-    /// The changes, with stubs in place of large bodies, and with the values that account for the pages.
+    /// The changes, with stubs in place of bodies, and with the values that account for the pages.
     pub changes: Vec<SealedChange>,
     /// The pages that have to be durable before the changes, in the order of their addresses.
     pub pages: Vec<(u64, Bytes)>,
@@ -161,51 +88,95 @@ pub struct BodyPlan {
 
 impl BodyPlan {
     /// Plans a batch that has each key at most once. `stored` returns the present value of a key in the tree.
-    pub fn new<'c>(
-        changes: impl Iterator<Item = &'c SealedChange>,
+    pub fn new(
+        changes: &[&SealedChange],
         allocator: Allocator,
         compresses: bool,
         stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
     ) -> Self {
-        let mut plan = Self { changes: Vec::new(), pages: Vec::new(), allocator };
+        let mut plan = Self { changes: changes.iter().copied().cloned().collect(), pages: Vec::new(), allocator };
         let mut freed = Vec::new();
-        for change in changes {
-            if !changes_body(change) {
-                plan.changes.push(change.clone());
-                continue;
-            }
+        let mut left_pages = BTreeSet::new();
+        let mut stubs = Vec::new();
+        for (index, change) in changes.iter().enumerate().filter(|(_, change)| changes_body(change)) {
             // A value that cannot be read at the second attempt must still be replaceable. Its pages stay in use then.
-            let old = stored(&change.key)
-                .or_else(|_| stored(&change.key))
-                .inspect_err(|error| tracing::warn!(%error, "cannot free the pages of a replaced record"))
-                .unwrap_or_default();
-            if let Some(stub) = old.and_then(|old| Stub::decode(&change.key, &old)) {
+            let old = stub_of(&change.key, &stored);
+            let old = old.inspect_err(|error| tracing::warn!(%error, "cannot free the pages of a replaced record"));
+            if let Ok(Some(stub)) = old {
                 push_range(&mut freed, stub.addresses());
+                left_pages.extend(stub.piece.map(|piece| piece.address));
                 plan.allocator.saved_bytes = plan.allocator.saved_bytes.saturating_sub(stub.saved_bytes());
             }
-            let value = change.value.as_ref().map(|sealed| plan.store(&change.key, sealed, compresses));
-            plan.changes.push(SealedChange { value, ..change.clone() });
+            if let Some(sealed) = &change.value {
+                stubs.push((index, plan.give_own_pages(sealed, compresses)));
+            }
         }
-        for (key, value) in plan.allocator.account(allocator, &freed) {
-            let value = Some(format::seal(Space::Blocks, &key, &value));
-            plan.changes.push(SealedChange { space: Space::Blocks, key: key.into(), value });
+        plan.share_pages(&mut stubs);
+        for (index, stub) in stubs {
+            plan.changes[index].value = Some(stub.encode(&changes[index].key));
         }
-        plan
+        let lists = plan.allocator.list_left_pages(&Vec::from_iter(left_pages));
+        plan.account(allocator, &freed, lists)
     }
 
-    /// Gives pages to a sealed body, if it is large enough. Returns the value for the tree.
-    fn store(&mut self, key: &[u8], sealed: &Bytes, compresses: bool) -> Bytes {
+    /// Plans the batch that moves the remaining bodies of some shared pages into the tree, and frees these pages (R162).
+    pub fn evacuate(
+        list: &FreedPages,
+        allocator: Allocator,
+        segments: &Segments,
+        stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
+    ) -> Self {
+        let mut changes = vec![SealedChange { space: Space::Blocks, key: list.key.clone(), value: None }];
+        let mut freed = Vec::new();
+        for address in list.addresses() {
+            // A page that stays is listed again when its next body goes.
+            if let Some(moves) = moves_out_of(address, segments, &stored) {
+                changes.extend(moves);
+                push_range(&mut freed, address..address + 1);
+            }
+        }
+        Self { changes, pages: Vec::new(), allocator }.account(allocator, &freed, Vec::new())
+    }
+
+    /// Adds `values`, and those for the freed addresses and for the new state of the allocator.
+    fn account(mut self, before: Allocator, freed: &[Range<u64>], mut values: Vec<(Vec<u8>, Bytes)>) -> Self {
+        values.extend(self.allocator.account(before, freed));
+        for (key, value) in values {
+            let value = Some(format::seal(Space::Blocks, &key, &value));
+            self.changes.push(SealedChange { space: Space::Blocks, key: key.into(), value });
+        }
+        self
+    }
+
+    /// Gives pages to a sealed body, if it is large enough.
+    fn give_own_pages(&mut self, sealed: &Bytes, compresses: bool) -> Stub {
         let (packing, packed) = if compresses { pack(sealed).unzip() } else { (None, None) };
         let mut rest = packed.unwrap_or_else(|| sealed.clone());
         let paged_bytes = paged_bytes(rest.len());
-        if paged_bytes == 0 && packing.is_none() {
-            return rest;
-        }
         let head = rest.split_to(rest.len() - paged_bytes);
         let address = self.allocator.place(rest, &mut self.pages);
-        let stub = Stub { address, paged_bytes: paged_bytes as u32, head, packing };
+        let stub = Stub { address, paged_bytes: paged_bytes as u32, head, piece: None, packing };
         self.allocator.saved_bytes += stub.saved_bytes();
-        stub.encode(key)
+        stub
+    }
+
+    /// Moves the ends of long heads into shared pages. Each stub comes with the index of its change.
+    fn share_pages(&mut self, stubs: &mut [(usize, Stub)]) {
+        let candidate = |(index, stub): &(usize, Stub)| Candidate {
+            key: self.changes[*index].key.clone(),
+            bytes: stub.head.slice(stub.head.len().min(MIN_HEAD_BYTES)..),
+        };
+        let candidates = Vec::from_iter(stubs.iter().map(candidate));
+        for filling in shared_pages::fill(&candidates) {
+            let address = self.allocator.take_address();
+            let (page, pieces) = filling.write(address, &candidates);
+            self.pages.push((address, page));
+            for (at, piece) in pieces {
+                let (_, stub) = &mut stubs[at];
+                stub.head.truncate(stub.head.len() - piece.range().len());
+                stub.piece = Some(piece);
+            }
+        }
     }
 }
 

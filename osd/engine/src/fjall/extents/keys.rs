@@ -25,6 +25,8 @@ pub(super) enum KeyKind {
     Holes = b'h',
     /// The addresses that one commit has freed.
     Freed = b'f',
+    /// The addresses of shared pages that have lost a body in one commit.
+    Left = b'l',
     /// A row of the index.
     Row = b'i',
     /// The address and the bytes of a page in the log. Such a value never reaches the tree.

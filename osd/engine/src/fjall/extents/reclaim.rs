@@ -22,7 +22,9 @@ const MAX_LISTS_PER_BATCH: usize = 256;
 /// Segments of one list, and of one such batch. Each needs a sync, and the engine cannot close meanwhile.
 const MAX_SEGMENTS_PER_BATCH: usize = 32;
 
-/// Addresses that one commit has freed.
+const LISTS: [KeyKind; 2] = [KeyKind::Freed, KeyKind::Left];
+
+/// Addresses that one commit has freed, or shared pages that it has left.
 #[derive(Clone, Debug)]
 pub struct FreedPages {
     pub key: Bytes,
@@ -54,9 +56,18 @@ impl FreedPages {
         Self { key: Bytes::copy_from_slice(key), ranges: std::iter::from_fn(next).collect() }
     }
 
+    /// Returns true if the pages may still have bodies, which have to leave first (R162).
+    pub fn are_shared(&self) -> bool {
+        self.key.starts_with(&KeyKind::Left.key())
+    }
+
+    pub(super) fn addresses(&self) -> impl Iterator<Item = u64> {
+        self.ranges.iter().cloned().flatten()
+    }
+
     /// Returns the lists among these changes.
     pub fn among<'c>(changes: impl Iterator<Item = &'c SealedChange>) -> impl Iterator<Item = Self> {
-        let lists = changes.filter(|change| KeyKind::Freed.matches(change));
+        let lists = changes.filter(|change| LISTS.iter().any(|kind| kind.matches(change)));
         lists.filter_map(|change| Some(Self::decode(&change.key, change.value.as_ref()?)))
     }
 
@@ -73,11 +84,12 @@ impl FreedPages {
     /// Returns the lists in a tree.
     pub fn load(tree: &impl KeyValues) -> Result<Vec<Self>, EngineError> {
         let mut lists = Vec::new();
-        let (start, end) = (KeyKind::Freed.key(), KeyKind::Freed.end());
-        tree.lengths(KeyRange::new(Space::Blocks, &start, Some(&end)), &mut |key, _| {
-            lists.push(Self::decode(&key, &get_or_empty(tree, &key)?));
-            Ok(true)
-        })?;
+        for kind in LISTS {
+            tree.lengths(KeyRange::new(Space::Blocks, &kind.key(), Some(&kind.end())), &mut |key, _| {
+                lists.push(Self::decode(&key, &get_or_empty(tree, &key)?));
+                Ok(true)
+            })?;
+        }
         Ok(lists)
     }
 }
@@ -92,6 +104,7 @@ pub fn reclaim(
     tree: &impl KeyValues,
     lists: &[FreedPages],
 ) -> Result<Vec<SealedChange>, EngineError> {
+    assert!(!lists.iter().any(FreedPages::are_shared), "R162: a shared page is evacuated before it is freed");
     // An earlier read may still need the pages.
     segments.object_readers.wait();
     segments.body_readers.wait();
