@@ -13,6 +13,7 @@
 
 mod allocator;
 mod bodies;
+mod evacuation;
 mod frames;
 mod keys;
 mod plan;
@@ -27,6 +28,7 @@ mod view;
 
 pub(super) use allocator::Allocator;
 pub(super) use bodies::{BodyPlan, WithBodies, changes_body, whole_body};
+pub(super) use evacuation::Evacuation;
 pub(super) use keys::{is_logged_page, ranges_of};
 pub(super) use plan::{PageChanges, PagePlan};
 pub(super) use reclaim::{FreedPages, reclaim};

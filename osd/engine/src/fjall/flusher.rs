@@ -12,7 +12,9 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::Tree;
-use super::extents::{Allocator, BodyPlan, FreedPages, Segments, changes_body, is_logged_page, write_logged_pages};
+use super::extents::{
+    Allocator, BodyPlan, Evacuation, FreedPages, Segments, changes_body, is_logged_page, write_logged_pages,
+};
 use super::page_supply::PageSupply;
 use super::pending::{ChangeSet, Pending};
 use super::sealed::{SealedChange, SealedChanges};
@@ -27,9 +29,8 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 /// keep deletes from the tree until a segment is full.
 const MAX_PENDING_DELAYS: u32 = 5;
 
-/// Bodies leave shared pages only if the disk has so many times their bytes to spare. Each is written twice, and no delete
-/// must fail because of them.
-const EVACUATION_FACTOR: u64 = 4;
+/// Bodies that leave shared pages take at most this part of the spare space. Each is written twice.
+const EVACUATION_DIVISOR: u64 = 4;
 
 /// State of the thread.
 #[derive(Default)]
@@ -194,7 +195,7 @@ impl BufferedTree {
         let plan =
             BodyPlan::new(changes, supply.allocator, self.compression.is_on(), |key| self.tree.stored_record(key));
         supply.write(&self.tree, &self.segments, plan.allocator, &plan.pages)?;
-        let outcome = self.tree.apply(plan.changes.iter(), replaced_bytes, log_number);
+        let outcome = self.tree.apply(plan.changes.iter(), replaced_bytes + plan.replaced_bytes, log_number);
         supply.settle(&self.tree, plan.allocator, outcome)?;
         self.saved_body_bytes.store(plan.allocator.saved_bytes, Ordering::Relaxed);
         // The log names no page of a body, so these pages are free at once.
@@ -205,16 +206,15 @@ impl BufferedTree {
     /// Moves the remaining bodies of some shared pages into the tree, and frees these pages (R162).
     ///
     /// # Errors
-    /// The errors are those of [`Tree::apply`].
+    /// The errors are those of [`Evacuation::plan`] and [`Tree::apply`].
     pub fn evacuate(&self, list: &FreedPages) -> Result<(), EngineError> {
+        let evacuation = Evacuation::read(list, &self.segments);
         // The lock keeps these bodies as they are.
         let mut supply = self.bodies.lock();
         supply.check()?;
-        let plan = BodyPlan::evacuate(list, supply.allocator, &self.segments, |key| self.tree.stored_record(key));
-        let moved = plan.changes.iter().filter(|change| changes_body(change)).flat_map(|change| &change.value);
-        if moved.map(|value| value.len() as u64).sum::<u64>() * EVACUATION_FACTOR > self.tree.spare_bytes() {
-            return Err(EngineError::Full);
-        }
+        // The reserve is for deletes.
+        let room = self.tree.spare_bytes().saturating_sub(self.tree.reserved_bytes()) / EVACUATION_DIVISOR;
+        let plan = evacuation.plan(supply.allocator, room, |key| self.tree.stored_record(key))?;
         let outcome = self.tree.apply(plan.changes.iter(), 0, None);
         supply.settle(&self.tree, plan.allocator, outcome)?;
         self.add_freed(FreedPages::among(plan.changes.iter()));

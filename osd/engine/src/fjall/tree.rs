@@ -260,6 +260,11 @@ impl Tree {
         self.store.reserve.usage().map_or(0, |usage| usage.free_bytes().saturating_sub(kept_bytes))
     }
 
+    /// Returns the size of the [`Reserve`], which counts as spare.
+    pub(super) fn reserved_bytes(&self) -> u64 {
+        self.store.reserve.bytes()
+    }
+
     /// Claims the bytes of a commit, which include its margin.
     fn claim_with_margin(&self, commit: u64) -> Result<(), EngineError> {
         self.store.wait_for_workers()?;

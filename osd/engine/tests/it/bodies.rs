@@ -11,7 +11,7 @@ use pando_proto::ShardId;
 
 use crate::extents::{bytes_on_disk, wait_until_at_most};
 use crate::full::random_bytes;
-use crate::store::{PG, Store, put};
+use crate::store::{PG, Store, object, put, write};
 
 const MIB: u64 = 1 << 20;
 /// A body of this size takes four pages.
@@ -129,14 +129,15 @@ fn delete_bodies(numbers: impl Iterator<Item = u64>) -> Vec<Change> {
 fn r162_small_bodies_share_pages_which_are_freed_when_some_of_them_go() {
     let mut store = with_small_bodies();
     let extents = store.path().join("extents");
-    assert!((3 * MIB..4 * MIB + MIB / 4).contains(&bytes_on_disk(&extents)), "{}", bytes_on_disk(&extents));
-    assert!(bytes_on_disk(&store.path().join("fjall/keyspaces")) < MIB);
+    assert!((5 * MIB / 2..4 * MIB).contains(&bytes_on_disk(&extents)), "{}", bytes_on_disk(&extents));
+    let tree_bytes = bytes_on_disk(&store.path().join("fjall/keyspaces"));
+    assert!(tree_bytes < 3 * MIB / 2, "{tree_bytes}");
 
     let is_kept = |number: &u64| number.is_multiple_of(5);
     store.commit(delete_bodies((0..SMALL_BODIES).filter(|number| !is_kept(number))));
     store.crash();
     // Only pages without a deleted body stay, and the space for the next ones.
-    wait_until_at_most(&extents, MIB / 2);
+    wait_until_at_most(&store.path().join("extents"), MIB / 2);
     for number in 0..SMALL_BODIES {
         let expected = is_kept(&number).then(|| small_body(number).into());
         assert!(store.engine().get(PG, &body_key(number)).unwrap() == expected, "body {number}");
@@ -181,4 +182,23 @@ fn i10_a_damaged_piece_is_an_error_also_after_it_has_left_its_page() {
     store.reopen();
     wait_until_at_most(&store.path().join("extents"), MIB / 2);
     assert_eq!(damaged(&store), before);
+}
+
+#[test]
+fn r162_pages_that_cannot_be_read_for_a_while_are_freed_afterwards() {
+    let mut store = with_small_bodies();
+    let segment = first_segment(&store);
+    let aside = store.path().join("aside");
+    fs::rename(&segment, &aside).unwrap();
+    // A link to itself gives ELOOP.
+    std::os::unix::fs::symlink(&segment, &segment).unwrap();
+    store.commit(delete_bodies(0..SMALL_BODIES));
+    store.commit(vec![write(object(1), 0, &random_bytes(1, MIB))]);
+    store.commit(vec![Change::Forget { object: object(1) }]);
+    store.reopen();
+    // The thread frees the object in the same round in which it meets the shared pages.
+    wait_until_at_most(&store.path().join("extents"), MIB / 2);
+    store.reopen();
+    fs::rename(&aside, &segment).unwrap();
+    wait_until_at_most(&store.path().join("extents"), MIB / 2);
 }

@@ -13,7 +13,7 @@ use crate::view::KeyValues;
 /// First address, and first number of a list, of the bodies. Objects reach it after 2 EiB of writes.
 pub(super) const FIRST_OF_BODIES: u64 = 1 << 49;
 
-/// Shared pages that one batch evacuates. Even a small full disk has space for their bodies.
+/// Shared pages that one batch evacuates, at most.
 const MAX_EVACUATED_PAGES: usize = 128;
 
 /// The next numbers of a store. Each commit that changes them stores them.
@@ -36,11 +36,14 @@ impl Allocator {
         let objects = Self::read(values, KeyKind::Allocator)?;
         let bodies = Self::read(values, KeyKind::BodyAllocator)?;
         let store_id = objects.or(bodies).map_or_else(|| uuid::Uuid::new_v4().as_u64_pair().0, |it| it.store_id);
-        let unused = |kind, first| Self { kind, store_id, next_address: first, next_list: first, saved_bytes: 0 };
         Ok([
-            objects.unwrap_or(unused(KeyKind::Allocator, 0)),
-            bodies.unwrap_or(unused(KeyKind::BodyAllocator, FIRST_OF_BODIES)),
+            objects.unwrap_or(Self::unused(KeyKind::Allocator, store_id, 0)),
+            bodies.unwrap_or(Self::unused(KeyKind::BodyAllocator, store_id, FIRST_OF_BODIES)),
         ])
+    }
+
+    pub(super) fn unused(kind: KeyKind, store_id: u64, first: u64) -> Self {
+        Self { kind, store_id, next_address: first, next_list: first, saved_bytes: 0 }
     }
 
     fn read(values: &impl KeyValues, kind: KeyKind) -> Result<Option<Self>, EngineError> {

@@ -1,7 +1,7 @@
 //! Bodies of small files in pages, so that merges of the tree do not write them again and again (R84).
 //!
 //! The log and the pending changes have each body as a whole. On its way into the tree, a body is cut into a *head* and
-//! the rest. The rest goes into new pages, and the tree gets a [`Stub`] in place of the record's value. What is too small
+//! the rest. The rest goes into new pages, and the tree gets a [`Stub`] in place of the record's value. A body that is too small
 //! for a page of its own goes into a [shared one](super::shared_pages).
 
 use std::collections::BTreeSet;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::segments::push_range;
 use super::shared_pages::{self, Candidate};
 use super::stub::{MAX_PACKED_BYTES, MIN_HEAD_BYTES, STUB_BYTES, Stub};
-use super::{Allocator, FreedPages, PAGE_BYTES, Segments};
+use super::{Allocator, PAGE_BYTES, Segments};
 use crate::EngineError;
 use crate::compression::{MIN_GAIN_DIVISOR, Packing};
 use crate::fjall::sealed::SealedChange;
@@ -49,33 +49,6 @@ pub fn changes_body(change: &SealedChange) -> bool {
     change.space == Space::Records && format::is_body(&change.key)
 }
 
-/// Returns the stub of a key, if it has one. `stored` returns the present value of a key in the tree.
-fn stub_of(
-    key: &[u8],
-    stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
-) -> Result<Option<Stub>, EngineError> {
-    Ok(stored(key).or_else(|_| stored(key))?.and_then(|value| Stub::decode(key, &value)))
-}
-
-/// Returns the changes that move the remaining pieces of a shared page into the tree. Returns `None` if it is not certain
-/// which bodies have a piece there, or if the page is a hole already.
-fn moves_out_of(
-    address: u64,
-    segments: &Segments,
-    stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
-) -> Option<Vec<SealedChange>> {
-    let page = shared_pages::read(segments, address).ok()?;
-    let is_here = |stub: &Stub| stub.piece.is_some_and(|piece| piece.address == address);
-    let mut moves = Vec::new();
-    for key in shared_pages::keys_in(address, page.clone())? {
-        if let Some(mut stub) = stub_of(&key, &stored).ok()?.filter(is_here) {
-            stub.take_piece_from(&page);
-            moves.push(SealedChange { space: Space::Records, value: Some(stub.encode(&key)), key });
-        }
-    }
-    Some(moves)
-}
-
 /// The writes that bring one batch of changes into the tree.
 pub struct BodyPlan {
     /// The changes, with stubs in place of bodies, and with the values that account for the pages.
@@ -84,6 +57,8 @@ pub struct BodyPlan {
     pub pages: Vec<(u64, Bytes)>,
     /// The state after the batch.
     pub allocator: Allocator,
+    /// Bytes of the values in the tree that the batch deletes or replaces.
+    pub replaced_bytes: u64,
 }
 
 impl BodyPlan {
@@ -94,24 +69,29 @@ impl BodyPlan {
         compresses: bool,
         stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
     ) -> Self {
-        let mut plan = Self { changes: changes.iter().copied().cloned().collect(), pages: Vec::new(), allocator };
+        let mut plan = Self::of(changes.iter().copied().cloned().collect(), allocator);
         let mut freed = Vec::new();
         let mut left_pages = BTreeSet::new();
         let mut stubs = Vec::new();
         for (index, change) in changes.iter().enumerate().filter(|(_, change)| changes_body(change)) {
             // A value that cannot be read at the second attempt must still be replaceable. Its pages stay in use then.
-            let old = stub_of(&change.key, &stored);
+            let old = stored(&change.key).or_else(|_| stored(&change.key));
             let old = old.inspect_err(|error| tracing::warn!(%error, "cannot free the pages of a replaced record"));
-            if let Ok(Some(stub)) = old {
-                push_range(&mut freed, stub.addresses());
-                left_pages.extend(stub.piece.map(|piece| piece.address));
+            let old = old.ok().flatten().unwrap_or_default();
+            plan.replaced_bytes += old.len() as u64;
+            if let Some(stub) = Stub::decode(&change.key, &old) {
+                match stub.shared_page() {
+                    Some(address) => left_pages.extend([address]),
+                    None => push_range(&mut freed, stub.addresses()),
+                }
                 plan.allocator.saved_bytes = plan.allocator.saved_bytes.saturating_sub(stub.saved_bytes());
             }
             if let Some(sealed) = &change.value {
                 stubs.push((index, plan.give_own_pages(sealed, compresses)));
             }
         }
-        plan.share_pages(&mut stubs);
+        // A body with pages of its own shares none, so that one read fetches it.
+        plan.share_pages(stubs.iter_mut().filter(|(_, stub)| stub.paged_bytes == 0).collect());
         for (index, stub) in stubs {
             plan.changes[index].value = Some(stub.encode(&changes[index].key));
         }
@@ -119,27 +99,18 @@ impl BodyPlan {
         plan.account(allocator, &freed, lists)
     }
 
-    /// Plans the batch that moves the remaining bodies of some shared pages into the tree, and frees these pages (R162).
-    pub fn evacuate(
-        list: &FreedPages,
-        allocator: Allocator,
-        segments: &Segments,
-        stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
-    ) -> Self {
-        let mut changes = vec![SealedChange { space: Space::Blocks, key: list.key.clone(), value: None }];
-        let mut freed = Vec::new();
-        for address in list.addresses() {
-            // A page that stays is listed again when its next body goes.
-            if let Some(moves) = moves_out_of(address, segments, &stored) {
-                changes.extend(moves);
-                push_range(&mut freed, address..address + 1);
-            }
-        }
-        Self { changes, pages: Vec::new(), allocator }.account(allocator, &freed, Vec::new())
+    /// Returns a plan without pages.
+    pub(super) fn of(changes: Vec<SealedChange>, allocator: Allocator) -> Self {
+        Self { changes, pages: Vec::new(), allocator, replaced_bytes: 0 }
     }
 
     /// Adds `values`, and those for the freed addresses and for the new state of the allocator.
-    fn account(mut self, before: Allocator, freed: &[Range<u64>], mut values: Vec<(Vec<u8>, Bytes)>) -> Self {
+    pub(super) fn account(
+        mut self,
+        before: Allocator,
+        freed: &[Range<u64>],
+        mut values: Vec<(Vec<u8>, Bytes)>,
+    ) -> Self {
         values.extend(self.allocator.account(before, freed));
         for (key, value) in values {
             let value = Some(format::seal(Space::Blocks, &key, &value));
@@ -155,26 +126,26 @@ impl BodyPlan {
         let paged_bytes = paged_bytes(rest.len());
         let head = rest.split_to(rest.len() - paged_bytes);
         let address = self.allocator.place(rest, &mut self.pages);
-        let stub = Stub { address, paged_bytes: paged_bytes as u32, head, piece: None, packing };
+        let stub = Stub { address, offset: None, paged_bytes: paged_bytes as u32, head, packing };
         self.allocator.saved_bytes += stub.saved_bytes();
         stub
     }
 
     /// Moves the ends of long heads into shared pages. Each stub comes with the index of its change.
-    fn share_pages(&mut self, stubs: &mut [(usize, Stub)]) {
-        let candidate = |(index, stub): &(usize, Stub)| Candidate {
+    fn share_pages(&mut self, mut stubs: Vec<&mut (usize, Stub)>) {
+        let candidates = Vec::from_iter(stubs.iter().map(|(index, stub)| Candidate {
             key: self.changes[*index].key.clone(),
             bytes: stub.head.slice(stub.head.len().min(MIN_HEAD_BYTES)..),
-        };
-        let candidates = Vec::from_iter(stubs.iter().map(candidate));
+        }));
         for filling in shared_pages::fill(&candidates) {
             let address = self.allocator.take_address();
-            let (page, pieces) = filling.write(address, &candidates);
+            let (page, pieces) = filling.write(self.allocator.store_id, address, &candidates);
             self.pages.push((address, page));
             for (at, piece) in pieces {
-                let (_, stub) = &mut stubs[at];
-                stub.head.truncate(stub.head.len() - piece.range().len());
-                stub.piece = Some(piece);
+                let (_, stub) = &mut *stubs[at];
+                let head = stub.head.slice(..stub.head.len() - piece.len());
+                *stub =
+                    Stub { address, offset: Some(piece.start as u16), paged_bytes: piece.len() as u32, head, ..*stub };
             }
         }
     }
@@ -192,7 +163,7 @@ pub struct WithBodies<'v, T> {
     /// The tree, with the pending changes.
     pub values: &'v T,
     pub segments: &'v Segments,
-    /// A body may end after [`BODY_HEAD_BYTES`].
+    /// A body may end after [`BODY_HEAD_BYTES`](pando_osd_core::keys::BODY_HEAD_BYTES).
     pub cuts_bodies: bool,
 }
 

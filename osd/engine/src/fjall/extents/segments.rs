@@ -37,7 +37,7 @@ static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 /// See the [module](self).
 pub struct Segments {
     dir: PathBuf,
-    store_id: u64,
+    pub(super) store_id: u64,
     open: Mutex<LruCache<u64, Arc<File>>>,
     /// The lock is held until the name of a new file is durable.
     creating: Mutex<()>,
@@ -67,6 +67,11 @@ pub(super) fn by_segment(addresses: Range<u64>) -> impl Iterator<Item = (u64, Ra
     let part =
         move |segment| addresses.start.max(segment * SEGMENT_PAGES)..addresses.end.min((segment + 1) * SEGMENT_PAGES);
     segments.map(move |segment| (segment, part(segment))).filter(|(_, part)| !part.is_empty())
+}
+
+/// Returns whether a read has failed because its page does not exist. After other errors, another attempt may succeed.
+pub(super) fn is_lost(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
 }
 
 impl Segments {

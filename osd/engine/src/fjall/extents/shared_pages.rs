@@ -4,15 +4,17 @@
 //! others:
 //!
 //! ```text
-//! checksum of address and keys u32, bytes of the keys u16, (length u8, key)..., pieces...
+//! checksum of store, address and keys u32, bytes of the keys u16, (length u8, key)..., pieces...
 //! ```
 
-use std::io;
 use std::ops::Range;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use rustix::io::Errno;
 
+use super::segments::is_lost;
 use super::{PAGE_BYTES, Segments};
+use crate::EngineError;
 use crate::format::{self, Space};
 
 const HEADER_BYTES: usize = 6;
@@ -20,35 +22,6 @@ const HEADER_BYTES: usize = 6;
 const MAX_UNUSED_BYTES: usize = PAGE_BYTES / 16;
 /// Fewer bytes are not worth the read of a page.
 const MIN_PIECE_BYTES: usize = 256;
-/// Pages that are filled at the same time. With few, a page has neighbouring keys, which are often deleted together.
-const OPEN_PAGES: usize = 4;
-
-/// The place of some bytes in a shared page.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Piece {
-    pub address: u64,
-    offset: u16,
-    length: u16,
-}
-
-impl Piece {
-    pub fn encode(self, fields: &mut Vec<u8>) {
-        fields.put_u64_le(self.address);
-        fields.put_u16_le(self.offset);
-        fields.put_u16_le(self.length);
-    }
-
-    pub fn decode(fields: &mut Bytes) -> Option<Self> {
-        let address = fields.try_get_u64_le().ok()?;
-        let piece = Self { address, offset: fields.try_get_u16_le().ok()?, length: fields.try_get_u16_le().ok()? };
-        (piece.range().end <= PAGE_BYTES).then_some(piece)
-    }
-
-    /// Returns the bytes of the page that the piece has.
-    pub fn range(self) -> Range<usize> {
-        usize::from(self.offset)..usize::from(self.offset) + usize::from(self.length)
-    }
-}
 
 /// The bytes of a body that may go into a shared page. Its piece gets the last ones.
 pub(super) struct Candidate {
@@ -69,70 +42,79 @@ impl Filling {
         PAGE_BYTES - HEADER_BYTES - self.used_bytes
     }
 
-    /// Returns the page, and the piece of each of its candidates.
-    pub fn write(&self, address: u64, candidates: &[Candidate]) -> (Bytes, Vec<(usize, Piece)>) {
+    /// Returns the page, and the index of each of its candidates with the place of its piece.
+    pub fn write(&self, store_id: u64, address: u64, candidates: &[Candidate]) -> (Bytes, Vec<(usize, Range<usize>)>) {
         let mut keys = Vec::new();
         for (index, _) in &self.members {
             keys.put_u8(candidates[*index].key.len() as u8);
             keys.put_slice(&candidates[*index].key);
         }
         let mut page = Vec::with_capacity(PAGE_BYTES);
-        page.put_u32_le(checksum(address, &keys));
+        page.put_u32_le(checksum(store_id, address, &keys));
         page.put_u16_le(keys.len() as u16);
         page.put_slice(&keys);
         let mut pieces = Vec::new();
         for &(index, length) in &self.members {
             let bytes = &candidates[index].bytes;
-            pieces.push((index, Piece { address, offset: page.len() as u16, length: length as u16 }));
+            pieces.push((index, page.len()..page.len() + length));
             page.put_slice(&bytes[bytes.len() - length..]);
         }
         (page.into(), pieces)
     }
 }
 
-fn checksum(address: u64, keys: &[u8]) -> u32 {
-    format::checksum(Space::Blocks, &address.to_le_bytes(), keys)
+fn checksum(store_id: u64, address: u64, keys: &[u8]) -> u32 {
+    format::checksum(Space::Blocks, [store_id, address].map(u64::to_le_bytes).as_flattened(), keys)
 }
 
-/// Deals candidates to pages. A candidate that is in none of them stays in the tree.
+/// Fills pages with candidates in their order, because neighbouring keys are often deleted together. The last candidate
+/// of a page may fit only in part. All other bytes stay in the tree.
 pub(super) fn fill(candidates: &[Candidate]) -> Vec<Filling> {
-    let mut open: Vec<Filling> = Vec::new();
+    let mut page = Filling::default();
     let mut full = Vec::new();
     for (index, Candidate { key, bytes }) in candidates.iter().enumerate() {
         if bytes.len() < MIN_PIECE_BYTES || key.len() > u8::MAX.into() {
             continue;
         }
+        // A page that is not full has more room than any key needs.
         let key_bytes = 1 + key.len();
-        let fitting = open.iter().position(|page| key_bytes + bytes.len() <= page.room());
-        if fitting.is_none() && open.len() < OPEN_PAGES {
-            open.push(Filling::default());
-        }
-        // Without room for the whole candidate, the emptiest page takes a part of it.
-        let emptiest = (0..open.len()).max_by_key(|at| open[*at].room());
-        let Some(at) = fitting.or(emptiest) else { continue };
-        let page = &mut open[at];
-        // An open page has more room than any key needs.
         let length = bytes.len().min(page.room() - key_bytes);
         page.members.push((index, length));
         page.used_bytes += key_bytes + length;
         if page.room() <= MAX_UNUSED_BYTES {
-            full.push(open.remove(at));
+            full.push(std::mem::take(&mut page));
         }
     }
     full
 }
 
-pub(super) fn read(segments: &Segments, address: u64) -> io::Result<Bytes> {
-    let mut page = vec![0; PAGE_BYTES];
-    segments.read(address, &mut page)?;
-    Ok(page.into())
+/// A page as it is stored.
+pub(super) struct SharedPage {
+    pub bytes: Bytes,
+    /// The keys of all bodies that the page has had.
+    pub keys: Vec<Bytes>,
 }
 
-/// Returns the keys of all bodies that a page has had, or `None` if it is damaged.
-pub(super) fn keys_in(address: u64, mut page: Bytes) -> Option<Vec<Bytes>> {
+impl SharedPage {
+    /// Returns `None` for a page that is freed, lost or damaged.
+    pub fn read(segments: &Segments, address: u64) -> Result<Option<Self>, EngineError> {
+        let mut page = vec![0; PAGE_BYTES];
+        match segments.read(address, &mut page) {
+            // Each further attempt to read a bad sector would stall the disk.
+            Err(error) if is_lost(&error) || Errno::from_io_error(&error) == Some(Errno::IO) => Ok(None),
+            Err(error) => Err(EngineError::Io(format!("cannot read a shared page: {error}"))),
+            Ok(()) => {
+                let bytes = Bytes::from(page);
+                Ok(keys_in(segments.store_id, address, bytes.clone()).map(|keys| Self { bytes, keys }))
+            }
+        }
+    }
+}
+
+fn keys_in(store_id: u64, address: u64, mut page: Bytes) -> Option<Vec<Bytes>> {
     let expected = page.try_get_u32_le().ok()?;
     let length = usize::from(page.try_get_u16_le().ok()?);
-    if checksum(address, page.get(..length)?) != expected {
+    if checksum(store_id, address, page.get(..length)?) != expected {
         return None;
     }
     page.truncate(length);
@@ -165,13 +147,14 @@ mod tests {
             let candidates = candidates(sizes);
             let mut placed = std::collections::BTreeSet::new();
             for (address, filling) in (9..).zip(fill(&candidates)) {
-                let (page, pieces) = filling.write(address, &candidates);
+                let (page, pieces) = filling.write(7, address, &candidates);
                 prop_assert!((PAGE_BYTES - MAX_UNUSED_BYTES..=PAGE_BYTES).contains(&page.len()));
                 let keys = Vec::from_iter(pieces.iter().map(|(index, _)| candidates[*index].key.clone()));
-                prop_assert_eq!(keys_in(address, page.clone()), Some(keys));
-                prop_assert_eq!(keys_in(address + 1, page.clone()), None);
+                prop_assert_eq!(keys_in(7, address, page.clone()), Some(keys));
+                prop_assert_eq!(keys_in(7, address + 1, page.clone()), None);
+                prop_assert_eq!(keys_in(8, address, page.clone()), None);
                 for (index, piece) in pieces {
-                    prop_assert!(placed.insert(index) && candidates[index].bytes.ends_with(&page[piece.range()]));
+                    prop_assert!(placed.insert(index) && candidates[index].bytes.ends_with(&page[piece]));
                 }
             }
         }

@@ -10,7 +10,7 @@ use crate::EngineError;
 /// Amount of deleted data since the database was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct DeletedData {
-    /// Bytes of blocks that were deleted or replaced.
+    /// Bytes of blocks and bodies that were deleted or replaced.
     pub block_bytes: u64,
     /// Records that were deleted.
     pub records: u64,
