@@ -11,6 +11,7 @@ use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsFd as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{ChildStdin, Command};
 use std::sync::atomic::AtomicU64;
@@ -72,7 +73,8 @@ impl FarNetwork {
         let script = "ip link set lo up && echo ready && exec cat";
         let needs = "a delayed network needs root, and the packages util-linux and iproute2";
         let (program, input, output) =
-            Program::start_with_pipes(Command::new("unshare").args(["--net", "sh", "-c", script])).context(needs)?;
+            Program::start_with_pipes(Command::new("unshare").args(["--net", "sh", "-c", script]).process_group(0))
+                .context(needs)?;
         anyhow::ensure!(BufReader::new(output).read_line(&mut String::new())? > 0, needs);
         Ok(Self { meter: Arc::default(), holder: (program, input) })
     }

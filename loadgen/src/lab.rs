@@ -3,18 +3,22 @@
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use pando_local_cluster::process::{START, open_log};
 use pando_test_support::ports::reserve_port;
+use parking_lot::Mutex;
 
 use crate::delay::{FarNetwork, Traffic};
-use crate::leftovers::{MountPoint, Program, Scratch, run_tool};
+use crate::leftovers::{MountPoint, Program, Scratch, give_up, run_tool};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// Longest time of one script, in seconds.
 const SCRIPT_SECONDS: &str = "900";
 
@@ -26,7 +30,7 @@ pub struct Cost {
 
 /// One mon, OSD and rank, each in a process. Dropping the value ends them, and then removes all files.
 pub struct Lab {
-    daemons: Vec<Program>,
+    daemons: Arc<Mutex<Vec<Program>>>,
     pub network: FarNetwork,
     /// The program that runs the daemons, the mounts and the commands.
     pando: PathBuf,
@@ -52,6 +56,13 @@ fn wait_for(subject: &str, mut is_done: impl FnMut() -> bool) -> anyhow::Result<
     Ok(())
 }
 
+impl Drop for Lab {
+    /// The daemons end before their files are removed, even if the watching thread has them at that moment.
+    fn drop(&mut self) {
+        self.daemons.lock().clear();
+    }
+}
+
 impl Lab {
     pub fn start(pando: &Path, data: Option<&Path>) -> anyhow::Result<Self> {
         let network = FarNetwork::start()?;
@@ -61,8 +72,8 @@ impl Lab {
             network.forward(server, is_counted)?;
         }
         let dir = Scratch::new(data)?;
-        let mut lab =
-            Self { daemons: Vec::new(), network, pando: pando.to_owned(), mons: mon.to_string(), rank_http, dir };
+        let lab =
+            Self { daemons: Arc::default(), network, pando: pando.to_owned(), mons: mon.to_string(), rank_http, dir };
         let mon = format!("mon --listen {mon} --data-dir mon");
         lab.run(&format!("$PANDO daemon {mon} --bootstrap --expected-osds 1 --replicas 1"))?;
         let osd = format!("osd --listen {osd} --data-dir osd --host one");
@@ -70,10 +81,27 @@ impl Lab {
             let mut command = Command::new(pando);
             lab.prepare(&mut command).arg("daemon").args(words.split(' '));
             let daemon = Program::start(command.stderr(open_log(lab.path(), "daemons")?))?;
-            lab.daemons.push(daemon);
+            lab.daemons.lock().push(daemon);
         }
         wait_for("the cluster", || lab.run("$PANDO mkdir -p /d").is_ok()).with_context(|| lab.log("daemons"))?;
+        lab.watch_daemons()?;
         Ok(lab)
+    }
+
+    /// Ends this process if a daemon ends. Otherwise a call on a mount would wait for that daemon for ever.
+    fn watch_daemons(&self) -> std::io::Result<()> {
+        let daemons = Arc::downgrade(&self.daemons);
+        let log = self.path().join("daemons.log");
+        let watch = move || {
+            while let Some(has_ended) = daemons.upgrade().map(|all| all.lock().iter().any(Program::has_ended)) {
+                if has_ended {
+                    let log = fs::read_to_string(&log).unwrap_or_default();
+                    give_up(&format!("a daemon has ended, there is no report. The daemons have logged:\n{log}"), 1);
+                }
+                std::thread::sleep(WATCH_INTERVAL);
+            }
+        };
+        std::thread::Builder::new().name("daemons".to_owned()).spawn(watch).map(drop)
     }
 
     /// Returns the directory for local files, in which the scripts run.
@@ -87,6 +115,8 @@ impl Lab {
 
     fn prepare<'c>(&self, command: &'c mut Command) -> &'c mut Command {
         command.current_dir(self.path()).env("PANDO", &self.pando).env("PANDO_MONS", &self.mons);
+        // Ctrl-C must not reach the daemons: a thread that waits for their mount could not take the signal.
+        command.process_group(0);
         command.env("LC_ALL", "C").env_remove("PANDO_CREDENTIAL")
     }
 

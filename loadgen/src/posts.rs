@@ -17,6 +17,7 @@ use pando_local_cluster::process::program;
 use serde_json::json;
 
 use crate::delay::FarNetwork;
+use crate::leftovers::Scratch;
 use crate::ranks::quota::Quotas;
 use crate::report::page::Page;
 use crate::report::{PhaseReport, Report, counted};
@@ -120,6 +121,7 @@ fn check_needs(posts: &[Post]) -> anyhow::Result<()> {
 pub(crate) fn run(options: &Options, measure: Measure) -> anyhow::Result<(Report, Page, Option<anyhow::Error>)> {
     let is_chosen = |post: &Post| options.posts.is_empty() || options.posts.contains(post);
     let posts = Vec::from_iter(Post::value_variants().iter().copied().filter(is_chosen));
+    Scratch::new(options.data.as_deref()).context("correct --data")?;
     check_needs(&posts).context("this machine cannot repeat all posts: correct that, or choose others with --posts")?;
     let report = Report::new("experiments", "pando".to_owned(), 1);
     let mut page = Page::new("Four Ceph experiments, repeated with Pando");

@@ -258,12 +258,20 @@ pub fn remove_on_signals() -> io::Result<()> {
     let mut signals = runtime.block_on(async { StopSignals::watch() })?;
     std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
         let signal = runtime.block_on(signals.next());
-        eprintln!("loadgen: interrupted, there is no report");
-        let listed = listed();
-        listed.iter().for_each(Leftover::remove);
-        std::process::exit(128 + signal);
+        give_up("interrupted, there is no report", 128 + signal);
     })?;
     Ok(())
+}
+
+/// Removes everything in the list, and ends this process. Only the first caller prints its reason.
+pub fn give_up(reason: &str, exit_code: i32) -> ! {
+    let listed = listed();
+    eprintln!("loadgen: {reason}");
+    let (directories, others): (Vec<_>, Vec<_>) = listed.iter().partition(|it| matches!(it, Leftover::Directory(_)));
+    // A process may have mounted just before it was killed.
+    let mounts = listed.iter().filter(|it| matches!(it, Leftover::Mount(_)));
+    others.into_iter().chain(mounts).chain(directories).for_each(Leftover::remove);
+    std::process::exit(exit_code)
 }
 
 #[cfg(test)]

@@ -90,7 +90,7 @@ fn label(target: &TargetArgs, plan: Plan) -> String {
 
 #[derive(Subcommand)]
 pub(super) enum ExperimentCommand {
-    /// Repeats the four Ceph experiments that shaped Pando, and writes one report. Takes about 20 minutes.
+    /// Repeats the four Ceph experiments that shaped Pando, and writes one report. Takes about 25 minutes.
     ///
     /// Needs root, /dev/fuse, cgroups, 20 GB of disk, and the packages util-linux and iproute2. The programs `pando`
     /// and `pando-mds` must be beside `loadgen`.
