@@ -73,7 +73,9 @@ impl Evacuation {
                 }
             }
         }
-        if let Some(error) = failure.filter(|_| freed.is_empty()) {
+        if freed.is_empty()
+            && let Some(error) = failure
+        {
             return Err(error);
         }
         let mut plan = BodyPlan::of(changes, allocator);
