@@ -15,7 +15,7 @@ const IDLE_OPS: f64 = 0.1;
 #[derive(Clone, Copy, Debug)]
 struct RequestedSplit {
     split: Split,
-    /// Round of the request. It is renewed when the new subtree appears.
+    /// Round of the request. It is renewed when a requested directory of the same subtree is split off.
     round: u64,
 }
 
@@ -70,7 +70,7 @@ impl History {
             let before = self.owners.insert(*id, (subtree.owner, subtree.epoch));
             if before.is_none() && round > 1 {
                 self.new_subtrees.insert(*id, round);
-                self.requested_splits.entry(subtree.root).and_modify(|requested| requested.round = round);
+                self.renew_splits_beside(subtree.root);
             }
             let is_placed = |to: Rank| subtree.move_id != 0 || subtree.owner == to;
             if self
@@ -99,6 +99,15 @@ impl History {
         self.last_moves.retain(|id, at| map.subtrees.contains_key(id) && round - *at <= policy.cool_down_rounds);
         self.requested_splits.retain(|_, requested| round - requested.round < policy.retry_rounds);
         self.requested_merges.retain(|_, at| round - *at < policy.retry_rounds);
+    }
+
+    /// Renews the request for a directory that was split off, and all others for the same subtree. The owner splits one
+    /// directory after the other, so the last ones may come long after their requests.
+    fn renew_splits_beside(&mut self, dir: Ino) {
+        let Some(parent) = self.requested_splits.get(&dir).map(|done| done.split.subtree) else { return };
+        for requested in self.requested_splits.values_mut().filter(|requested| requested.split.subtree == parent) {
+            requested.round = self.round;
+        }
     }
 
     pub(super) fn record_requests(&mut self, decision: &Decision, policy: &Policy) {

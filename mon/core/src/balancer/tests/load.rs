@@ -36,6 +36,20 @@ fn directories_are_split_off_once_and_move_in_the_next_round() {
 }
 
 #[test]
+fn directories_keep_their_destinations_while_a_slow_owner_splits_them_off() {
+    let mut world = with_dirs(3, &[300.0; 16]);
+    world.plan();
+    for split in world.plan().splits {
+        for _ in 0..world.policy.retry_rounds / 2 {
+            assert_eq!(world.plan().splits, [], "the owner is still at the first ones");
+        }
+        let subtree = world.split(ROOT_SUBTREE, split.dir, true);
+        world.step();
+        assert_eq!(world.map.subtrees[&subtree].owner, split.to.unwrap_or(Rank(0)));
+    }
+}
+
+#[test]
 fn a_rank_keeps_no_more_than_its_part_of_directories_that_it_has_served_unevenly() {
     let served = [470, 444, 434, 319, 318, 311, 307, 302, 298, 280, 276, 221, 175, 168, 160, 145];
     let mut world = with_dirs(3, &served.map(f64::from));
