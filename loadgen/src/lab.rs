@@ -19,6 +19,8 @@ use crate::leftovers::{MountPoint, Program, Scratch, give_up, run_tool};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
+/// The options of `setpriv` with which a program ends with the thread that has started it, also after SIGKILL.
+const ENDS_WITH_PARENT: [&str; 3] = ["--pdeathsig", "KILL", "--"];
 /// Longest time of one script, in seconds.
 const SCRIPT_SECONDS: &str = "900";
 
@@ -78,8 +80,8 @@ impl Lab {
         lab.run(&format!("$PANDO daemon {mon} --bootstrap --expected-osds 1 --replicas 1"))?;
         let osd = format!("osd --listen {osd} --data-dir osd --host one");
         for words in [mon, osd, format!("mds --listen {rank} --http {rank_http}")] {
-            let mut command = Command::new(pando);
-            lab.prepare(&mut command).arg("daemon").args(words.split(' '));
+            let mut command = Command::new("setpriv");
+            lab.prepare(&mut command).args(ENDS_WITH_PARENT).arg(pando).arg("daemon").args(words.split(' '));
             let daemon = Program::start(command.stderr(open_log(lab.path(), "daemons")?))?;
             lab.daemons.lock().push(daemon);
         }
@@ -142,19 +144,24 @@ impl Lab {
     /// Starts such a mount with further options.
     pub fn mount_with(&self, name: &str, options: &str) -> anyhow::Result<FarMount> {
         // A mount that spins would count its polls as requests.
-        self.start_mount(self.network.command(&self.pando), name, &format!("nospin,{options}"))
+        self.start_mount(self.network.command("setpriv"), name, &format!("nospin,{options}"))
     }
 
     /// Starts a mount with the default options. Only a far one passes the proxy.
     pub fn mount_plainly(&self, name: &str, is_far: bool) -> anyhow::Result<FarMount> {
-        let command = if is_far { self.network.command(&self.pando) } else { Command::new(&self.pando) };
+        let command = if is_far { self.network.command("setpriv") } else { Command::new("setpriv") };
         self.start_mount(command, name, "defaults")
     }
 
+    /// Starts a mount with a command that runs `setpriv`.
     fn start_mount(&self, mut command: Command, name: &str, options: &str) -> anyhow::Result<FarMount> {
         let dir = self.path().join(name);
         let point = MountPoint::new(&dir, || Ok(()))?;
-        self.prepare(&mut command).args(["mount", "--options", options, "/"]).arg(&dir);
+        self.prepare(&mut command)
+            .args(ENDS_WITH_PARENT)
+            .arg(&self.pando)
+            .args(["mount", "--options", options, "/"])
+            .arg(&dir);
         let program = Program::start(command.stderr(open_log(self.path(), "mounts")?))?;
         let is_mounted = || dir.join("d").is_dir();
         wait_for("a mount", || is_mounted() || program.has_ended())?;

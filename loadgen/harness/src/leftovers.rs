@@ -2,7 +2,7 @@
 //!
 //! A signal ends a process without running destructors. So everything that destructors would clean up is also listed
 //! here, and is cleaned up on SIGINT, SIGTERM and SIGHUP. After SIGKILL, child processes end with their standard input
-//! (`pando-mds --stop-with-stdin`), the next start removes the cgroups, and directories stay.
+//! (`pando-mds --stop-with-stdin`) or by `setpriv --pdeathsig`, the next start removes the cgroups, and directories stay.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -54,7 +54,7 @@ impl Leftover {
             // The forced unmount ends all waiting calls of a FUSE mount.
             Self::Mount(dir) => match unmount(dir, UnmountFlags::FORCE | UnmountFlags::DETACH) {
                 // Nothing is mounted there.
-                Err(rustix::io::Errno::INVAL) => Ok(()),
+                Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => Ok(()),
                 outcome => outcome.map_err(io::Error::from),
             },
             // Nobody waits for the process while it is listed, so its number cannot belong to another process.
@@ -266,11 +266,17 @@ pub fn remove_on_signals() -> io::Result<()> {
 /// Removes everything in the list, and ends this process. Only the first caller prints its reason.
 pub fn give_up(reason: &str, exit_code: i32) -> ! {
     let listed = listed();
-    eprintln!("loadgen: {reason}");
-    let (directories, others): (Vec<_>, Vec<_>) = listed.iter().partition(|it| matches!(it, Leftover::Directory(_)));
-    // A process may have mounted just before it was killed.
-    let mounts = listed.iter().filter(|it| matches!(it, Leftover::Mount(_)));
-    others.into_iter().chain(mounts).chain(directories).for_each(Leftover::remove);
+    pando_rpc::complain!("loadgen: {reason}");
+    for leftover in listed.iter() {
+        if let Leftover::Directory(dir) = leftover {
+            // A killed process may still mount before it ends. The next attempt reports a lasting failure.
+            let _ = patiently(|| {
+                listed.iter().filter(|it| matches!(it, Leftover::Mount(_))).for_each(Leftover::remove);
+                std::fs::remove_dir_all(dir)
+            });
+        }
+        leftover.remove();
+    }
     std::process::exit(exit_code)
 }
 
