@@ -106,6 +106,7 @@ fn r146_a_full_target_keeps_its_base_and_goes_on_with_more_room() {
         r#"mkdir data-b; mount -t tmpfs -o size=600M tmpfs data-b; start_cluster; start_b; start_mount a; PANDO_MONS=$B start_mount b
         make_tree a/home; base=$(mirror | cut -d : -f 1); head -c 20M /dev/urandom >a/home/new
         fallocate -l $(($(df -B1 --output=avail data-b | tail -1) - (20 << 20))) data-b/other
+        names_others() { b df | grep 'Other programs'; }; wait_for names_others
         for _ in 1 2; do says ENOSPC mirror; done; warns 'has stopped' pando; warns 'has stopped' b
         b mirror status /home | grep $base; are_equal {a,b}/home/.snapshots/$base
         rm data-b/other; wait_for mirror; are_equal a/home b/home
