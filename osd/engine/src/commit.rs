@@ -10,7 +10,7 @@
 //!
 //! Other threads compress large writes (`packers.rs`). Meanwhile, the transactions of other PGs may overtake them.
 //!
-//! While the disk is full, transactions wait, and the first of them are repeated until there is space.
+//! While the disk is full, transactions wait, and are repeated until there is space (`full_disk.rs`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
@@ -25,11 +25,13 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use prometheus::Histogram;
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use self::full_disk::FullDisk;
 use self::in_place::LoneCommits;
 use self::packers::{Packed, Packers};
 use super::read_pool::ReadCounter;
 use super::{Engine, EngineError, SAVED_MAP_PG, Transaction};
 
+mod full_disk;
 mod in_place;
 mod packers;
 mod run;
@@ -137,10 +139,8 @@ struct Queue {
     overflowed: BTreeSet<PgId>,
     /// No more transactions are accepted.
     closed: bool,
-    /// The disk is full. The first transactions are repeated until there is space.
-    is_full: bool,
-    /// A write of the first batch failed, but the batch may be on disk. So exactly the same batch has to be repeated.
-    repeats_batch: bool,
+    /// `Some` while transactions wait for space.
+    full_disk: Option<FullDisk>,
     /// The beginning of the commit that runs, on the commit thread or in place.
     committing_since: Option<Instant>,
     /// The bytes of the batch that has left the queue, until they count as committed.
@@ -149,6 +149,16 @@ struct Queue {
     lone_commits: LoneCommits,
     /// The last commit is done, and the engine was released.
     ended: bool,
+}
+
+impl Queue {
+    fn is_full(&self) -> bool {
+        self.full_disk.is_some()
+    }
+
+    fn needs_pause(&self) -> bool {
+        self.full_disk.as_ref().is_some_and(|disk| disk.needs_pause)
+    }
 }
 
 #[derive(Default)]
@@ -281,7 +291,7 @@ impl GroupCommit {
                 refuse(&queue)?;
                 let limits = &group.limits;
                 // A caller that waited for a full disk could not serve reads either.
-                if queue.is_full || !is_over(&queue, limits) {
+                if queue.is_full() || !is_over(&queue, limits) {
                     return Ok(());
                 }
             }
@@ -317,12 +327,12 @@ impl GroupCommit {
     pub fn is_over_limit(&self) -> bool {
         let queue = self.handle.group.lock();
         let limits = &self.handle.group.limits;
-        !queue.is_full && is_over(&queue, limits)
+        !queue.is_full() && is_over(&queue, limits)
     }
 
     /// Returns whether transactions wait because the disk is full.
     pub fn is_full(&self) -> bool {
-        self.handle.group.lock().is_full
+        self.handle.group.lock().is_full()
     }
 
     /// Returns the age of the commit that runs. Zero if none runs.
@@ -396,7 +406,7 @@ fn admit(queue: &mut Queue, limits: &Limits, pg: PgId) -> Result<(), CommitError
     let full = queue.waiting.len() >= limits.queue_transactions.saturating_mul(OVERCOMMIT_FACTOR)
         || queue.bytes >= limits.queue_bytes.saturating_mul(OVERCOMMIT_FACTOR);
     // Later commits of all placement groups rely on a saved map (R57).
-    if full && !queue.is_full && pg != SAVED_MAP_PG {
+    if full && !queue.is_full() && pg != SAVED_MAP_PG {
         queue.overflowed.insert(pg);
     }
     if queue.overflowed.contains(&pg) { Err(CommitError::Busy) } else { Ok(()) }

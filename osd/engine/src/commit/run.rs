@@ -59,7 +59,7 @@ pub(super) async fn start_commits(group: Arc<GroupState>, engine: Weak<dyn Engin
 /// Commits a lone transaction on this thread, if that is allowed. Returns false if the commit thread has work.
 fn commit_in_place(group: &GroupState, engine: &Weak<dyn Engine>) -> bool {
     let mut queue = group.lock();
-    let is_normal = queue.committing_since.is_none() && !queue.is_full && !queue.closed;
+    let is_normal = queue.committing_since.is_none() && !queue.is_full() && !queue.closed;
     let waiting = queue.waiting.len();
     let bytes = queue.bytes;
     if !is_normal || !queue.lone_commits.may_continue(waiting, bytes, group.reads.started()) {
@@ -82,7 +82,7 @@ fn commit_in_place(group: &GroupState, engine: &Weak<dyn Engine>) -> bool {
 pub(super) fn thread(group: &GroupState, engine: Arc<dyn Engine>, outcomes: &mpsc::UnboundedSender<Outcomes>) {
     loop {
         let mut queue = group.lock();
-        if queue.is_full && !queue.closed {
+        if queue.needs_pause() && !queue.closed {
             // Closing the queue ends the pause.
             group.work.wait_for(&mut queue, FULL_RETRY_DELAY);
         }
@@ -128,7 +128,7 @@ pub(super) async fn task(group: Arc<GroupState>, engine: Arc<dyn Engine>, sync_l
             group.submitted.notified().await;
             continue;
         };
-        let pause = if group.lock().is_full { FULL_RETRY_DELAY } else { sync_latency };
+        let pause = if group.lock().needs_pause() { FULL_RETRY_DELAY } else { sync_latency };
         if !pause.is_zero() {
             tokio::time::sleep(pause).await;
         }
@@ -148,11 +148,11 @@ struct Batch {
     bytes: usize,
 }
 
-/// Takes the next batch: all waiting transactions, up to the limits of a batch. On a full disk a batch has one
-/// transaction: it may fit where all together do not, and a later delete frees space.
+/// Takes the next batch: all waiting transactions, up to the limits of a batch, or one on a full disk.
 fn take(queue: &mut Queue, group: &GroupState) -> Option<Batch> {
     let mut batch = Batch::default();
-    let most = if queue.is_full && !queue.repeats_batch { 1 } else { group.limits.batch_transactions.max(1) };
+    let takes_one = queue.full_disk.as_ref().is_some_and(|disk| !disk.repeats_batch);
+    let most = if takes_one { 1 } else { group.limits.batch_transactions.max(1) };
     let mut deleted_objects = 0;
     // A transaction that is being compressed stays in the queue, with all later ones of its PG.
     let mut held_pgs = BTreeSet::new();
@@ -241,23 +241,22 @@ fn commit_individually(group: &GroupState, engine: &dyn Engine, mut batch: Batch
     Outcomes(done)
 }
 
-/// Puts a batch back to the head of the queue, because the disk is full. Returns false if the queue is closed, so that
+/// Puts a batch back into the queue, because the disk is full. Returns false if the queue is closed, so that
 /// nobody will repeat the batch. Then no later transaction may be written either, because its placement group would
 /// lack the earlier one (I1, R46).
 fn requeue(group: &GroupState, engine: &dyn Engine, batch: &mut Batch) -> bool {
-    let has_failed = engine.needs_reopening();
+    // An engine that has to be opened again may have written the batch.
+    let may_be_on_disk = engine.needs_reopening();
     let mut queue = group.lock();
     if queue.closed {
         queue.poisoned.get_or_insert(EngineError::Full);
         return false;
     }
-    // An engine that has to be opened again may have written the batch.
-    queue.repeats_batch |= has_failed;
-    if !queue.is_full {
-        queue.is_full = true;
+    if !queue.is_full() {
         tracing::warn!("the disk is full: writes wait until there is space, reads continue");
         group.room.notify_waiters();
     }
+    let transactions = batch.transactions.len();
     // The last transaction returns first, so that the queue has its old order.
     for ((transaction, done), packed) in
         batch.transactions.drain(..).zip(batch.waiters.drain(..)).zip(batch.packed.drain(..)).rev()
@@ -266,6 +265,8 @@ fn requeue(group: &GroupState, engine: &dyn Engine, batch: &mut Batch) -> bool {
         queue.bytes += bytes;
         queue.waiting.push_front(Waiting { transaction, bytes, done, packed });
     }
+    let Queue { full_disk, waiting, .. } = &mut *queue;
+    full_disk.get_or_insert_default().note_refusal(waiting, transactions, may_be_on_disk);
     true
 }
 
@@ -287,8 +288,11 @@ fn commit_transactions(
     match result {
         Ok(()) => {
             let mut queue = group.lock();
-            queue.repeats_batch = false;
-            if std::mem::take(&mut queue.is_full) {
+            let Queue { full_disk, waiting, .. } = &mut *queue;
+            if let Some(disk) = full_disk
+                && !disk.note_commit(transactions.iter().map(|transaction| transaction.pg), waiting)
+            {
+                *full_disk = None;
                 tracing::info!("the disk has space again: writes continue");
             }
             drop(queue);

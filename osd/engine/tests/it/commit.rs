@@ -8,7 +8,9 @@ use futures_util::future::join_all;
 use pando_osd_engine::commit::{Limits, Stats};
 use pando_osd_engine::memory::MemoryEngine;
 use pando_osd_engine::read_pool::ReadCounter;
-use pando_osd_engine::{CommitError, Engine, EngineError, GroupCommit, ReadScope, Transaction, Usage, ViewReader};
+use pando_osd_engine::{
+    Change, CommitError, Engine, EngineError, GroupCommit, ReadScope, SAVED_MAP_PG, Transaction, Usage, ViewReader,
+};
 use pando_proto::PgId;
 use pando_test_support::wait::{DEADLINE, wait_until_async};
 use tokio::time::{Instant, timeout};
@@ -274,6 +276,41 @@ async fn i1_no_later_transaction_is_written_after_one_that_found_no_space() {
     timeout(DEADLINE, closing).await.unwrap().unwrap();
     assert!(timeout(DEADLINE, large).await.unwrap().is_err() && timeout(DEADLINE, later).await.unwrap().is_err());
     assert_eq!(engine.get(PG, b"last").unwrap(), None);
+}
+
+/// Returns a group commit whose disk is full with an object of `OTHER_PG`.
+async fn filled() -> (GroupCommit, Arc<MemoryEngine>) {
+    let engine = Arc::new(MemoryEngine::new(1 << 20));
+    let commit = GroupCommit::inline(Arc::clone(&engine) as Arc<dyn Engine>, Duration::from_millis(1));
+    commit.submit(Transaction { pg: OTHER_PG, changes: vec![write(object(1), 0, &vec![7; 1 << 20])] }).await.unwrap();
+    (commit, engine)
+}
+
+fn delete_in(pg: PgId) -> Transaction {
+    Transaction { pg, changes: vec![Change::Delete { key: Bytes::from_static(b"last") }] }
+}
+
+#[tokio::test(start_paused = true)]
+async fn i9_only_its_own_pg_waits_for_a_transaction_that_finds_no_space() {
+    let (commit, engine) = filled().await;
+    let stalled = join_all([commit.submit(numbered(1)), commit.submit(delete_in(PG))]);
+    for _ in 0..3 {
+        timeout(DEADLINE, commit.submit(delete_in(OTHER_PG))).await.unwrap().unwrap();
+        assert!(commit.is_full());
+    }
+    let delete = commit.submit(Transaction { pg: OTHER_PG, changes: vec![Change::Forget { object: object(1) }] });
+    timeout(DEADLINE, delete).await.unwrap().unwrap();
+    assert_eq!(timeout(DEADLINE, stalled).await.unwrap(), [Ok(()), Ok(())]);
+    assert!(engine.get(PG, &1u32.to_be_bytes()).unwrap().is_some());
+    assert_eq!(engine.get(PG, b"last").unwrap(), None, "the delete has stayed behind the write");
+    assert!(!commit.is_full());
+}
+
+#[tokio::test(start_paused = true)]
+async fn r57_no_transaction_passes_a_saved_map_that_finds_no_space() {
+    let (commit, _) = filled().await;
+    let _map = commit.submit(Transaction { pg: SAVED_MAP_PG, ..numbered(0) });
+    assert!(timeout(Duration::from_secs(5), commit.submit(delete_in(PG))).await.is_err());
 }
 
 #[tokio::test]
