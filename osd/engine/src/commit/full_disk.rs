@@ -37,7 +37,9 @@ impl FullDisk {
         self.stalled_pgs.insert(pg);
         // The sort is stable, so each PG keeps its order.
         waiting.make_contiguous().sort_by_key(|it| it.transaction.pg == pg);
-        self.needs_pause = waiting.iter().all(|it| self.stalled_pgs.contains(&it.transaction.pg));
+        // Only the first transaction of a PG can run, and only after its compression.
+        let mut seen = self.stalled_pgs.clone();
+        self.needs_pause = !waiting.iter().any(|it| seen.insert(it.transaction.pg) && it.is_ready());
     }
 
     /// Notes a commit that has fitted. Returns whether another PG still waits for space.
