@@ -139,7 +139,7 @@ impl Metadata {
         self.as_proto().digest
     }
     /// A value for [`Condition::tagged`](crate::Condition::tagged). It changes with each change of the content that has
-    /// reached the cluster.
+    /// reached the cluster. A file keeps it through renames, changes of its attributes, snapshots and clones.
     pub fn tag(&self) -> mds::Digest {
         self.as_proto().tag()
     }

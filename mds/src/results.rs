@@ -21,6 +21,7 @@ pub(crate) fn crossings_to_proto(map: &ClusterMap, crossings: &Crossings) -> Vec
             base: crossing.base.0,
             path: crossing.path.clone(),
             consumed: crossing.consumed,
+            path_time: crossing.path_time,
             route: subtree.map_or(0, |subtree| subtree.route),
         }
     };

@@ -26,9 +26,12 @@ impl Digest {
 }
 
 impl Attr {
-    /// Returns a value that changes with each change of the content: the digest, or else a hash of number and version.
+    /// Returns a value that changes with each change of the content: the digest, or else a hash of the number and the
+    /// version of an inode that had the same content.
     pub fn tag(&self) -> Digest {
-        self.digest.unwrap_or_else(|| Digest::of_numbers(self.ino, self.version))
+        let or = |kept, own| if kept == 0 { own } else { kept };
+        self.digest
+            .unwrap_or_else(|| Digest::of_numbers(or(self.tag_ino, self.ino), or(self.tag_version, self.version)))
     }
 }
 

@@ -124,7 +124,7 @@ impl Bucket {
         match if_present(place.request(Op::Readdir(request)).await)? {
             Some(Answer::Readdir(page)) if page.end || !page.entries.is_empty() => Ok(page),
             Some(_) => Err(wrong_answer()),
-            None => Ok(ReaddirResponse { entries: Vec::new(), end: true }),
+            None => Ok(ReaddirResponse { end: true, ..Default::default() }),
         }
     }
 }

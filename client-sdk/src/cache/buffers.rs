@@ -144,7 +144,7 @@ impl WriteBuffers {
         // The written bytes count as if they filled holes, also where they replace stored bytes.
         attr.hole_bytes = file.size.saturating_sub(attr.size - attr.hole_bytes + file.bytes() as u64);
         attr.size = file.size;
-        attr.digest = None;
+        (attr.digest, attr.tag_ino, attr.tag_version) = (None, 0, 0);
         // The entry of a sealed buffer has set the times in the copy already.
         if !file.buffer.is_empty() {
             attr.mtime = file.modified;

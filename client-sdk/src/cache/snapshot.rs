@@ -222,7 +222,8 @@ impl SnapshotCache {
         if self.pages(client, dir, |pages| pages.note_incomplete())? {
             let loading = async {
                 let entries = page.entries.iter().map(|other| if other.name == name { &entry } else { other });
-                let mut answer = ReaddirResponse { entries: entries.cloned().collect(), end: page.is_last };
+                let mut answer =
+                    ReaddirResponse { entries: entries.cloned().collect(), end: page.is_last, path_time: 0 };
                 load_bodies(disk, &mut answer.entries).await;
                 self.pages(client, dir, |pages| pages.add(&seen(client, dir), &page.after, &answer, true));
             };
@@ -306,9 +307,11 @@ impl SnapshotCache {
             let listing = async { own_answer = Some(self.list(client, dir, after, false).await) };
             Box::pin(self.fetch_once(key.clone(), listing)).await;
         }
-        let ReaddirResponse { entries, end: is_last } = match (own_answer, cached()) {
+        let ReaddirResponse { entries, end: is_last, .. } = match (own_answer, cached()) {
             (Some(answer), _) => answer?,
-            (None, Some(page)) => ReaddirResponse { entries: page.entries_after(after).to_vec(), end: page.is_last },
+            (None, Some(page)) => {
+                ReaddirResponse { entries: page.entries_after(after).to_vec(), end: page.is_last, path_time: 0 }
+            }
             // The fetch of another caller has failed.
             (None, None) => Box::pin(self.list(client, dir, after, false)).await?,
         };

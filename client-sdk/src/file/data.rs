@@ -44,6 +44,8 @@ struct FileState {
     closed: bool,
     /// The file has got its digest from this handle, which may not write any more (R148).
     is_put: bool,
+    /// Changes of objects that have begun, and that no report has followed. Failed and dropped ones count for ever.
+    unreported: u64,
 }
 
 /// Properties of a handle that the client knows before the server answers.
@@ -96,7 +98,14 @@ impl OpenFile {
         // A directory has no data, and its placement has no meaning.
         let is_file = Metadata::from_proto(opened.attr)?.is_file();
         let placement = if is_file { placement_for(request.handle, opened.placement)? } else { Placement::default() };
-        let state = FileState { attr, placement, granted: opened.granted, is_put: false, closed: request.handle == 0 };
+        let state = FileState {
+            attr,
+            placement,
+            granted: opened.granted,
+            is_put: false,
+            unreported: 0,
+            closed: request.handle == 0,
+        };
         let Opening { handle, writable, appends, size_hint } = *request;
         Ok(Self { client, handle, path, writable, appends, size_hint, state: Mutex::new(state), in_snapshot: None })
     }
@@ -280,11 +289,24 @@ impl OpenFile {
     /// Writes to objects. Returns false if the data are inline, or if the file was truncated meanwhile.
     async fn write_to_objects(&self, offset: u64, data: &Bytes, end: u64, closes: bool) -> Result<bool> {
         let Some(placement) = self.ensure_grant(end).await? else { return Ok(false) };
+        self.begin_change();
         self.objects(&placement).write(offset, data).await?;
         // The owner ignores the report if the file was truncated (R23). The written bytes may be gone then, and the
         // caller writes again.
         let report = self.size_report(&placement, data, end);
-        if closes { self.report_and_close(report).await } else { self.report(report).await }
+        let is_taken = if closes { self.report_and_close(report).await? } else { self.report(report).await? };
+        self.end_change();
+        Ok(is_taken)
+    }
+
+    /// Notes that bytes in objects may change from now on. The close tells the owner if no report has followed (R148).
+    pub(super) fn begin_change(&self) {
+        self.state.lock().unreported += 1;
+    }
+
+    /// Notes that the owner has answered the report of a change.
+    pub(super) fn end_change(&self) {
+        self.state.lock().unreported -= 1;
     }
 
     pub(super) fn size_report(&self, placement: &Placement, data: &Bytes, end: u64) -> SizeReport {
@@ -456,7 +478,8 @@ impl OpenFile {
     /// Until the outcome is known, the handle counts as open: a new owner needs it to take the report (R19).
     async fn report_and_close(&self, report: SizeReport) -> Result<bool> {
         self.client.session().objects.wait_for_cancellations(Ino(self.ino())).await;
-        let request = CloseRequest { handle: self.handle, report: Some(report), ino: self.ino() };
+        let request =
+            CloseRequest { handle: self.handle, report: Some(report), ino: self.ino(), has_reported_all: false };
         let result = self.client.run_by_handle(Op::Close(request), self.handle, &self.path).await?;
         let Answer::Close(answer) = &result.answer else { return Err(wrong_answer(&self.path)) };
         if answer.report_ignored {
@@ -506,7 +529,12 @@ impl OpenFile {
         if std::mem::replace(&mut state.closed, true) {
             return None;
         }
-        Some(CloseRequest { handle: self.handle, report: None, ino: state.attr.ino })
+        Some(CloseRequest {
+            handle: self.handle,
+            report: None,
+            ino: state.attr.ino,
+            has_reported_all: state.unreported == 0,
+        })
     }
 }
 

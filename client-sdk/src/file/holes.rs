@@ -94,6 +94,7 @@ impl OpenFile {
             self.ensure_grant(0).await?;
             return Ok(false);
         }
+        self.begin_change();
         let objects = self.objects(&placement);
         // R23: objects above `max_size` stem from writes after this call has begun, and the token does not cover them.
         let mut scan = ObjectScan::new(self.objects(&placement), offset..end.min(placement.max_size));
@@ -106,7 +107,9 @@ impl OpenFile {
             trims.buffer_unordered(MAX_PARALLEL_REQUESTS).try_collect::<()>().await?;
         }
         // The report of an empty write sets the times, and keeps the size.
-        self.report(self.size_report(&placement, &bytes::Bytes::new(), 0)).await
+        let is_taken = self.report(self.size_report(&placement, &bytes::Bytes::new(), 0)).await?;
+        self.end_change();
+        Ok(is_taken)
     }
 
     /// Gets the present size and placement from the owner. Returns EISDIR for a directory.

@@ -35,6 +35,9 @@ pub struct FilePart {
     pub source: FileSource,
     /// The value for [`Client::read_range_and_xattr`]. It is empty if the file lacks the attribute.
     pub xattr: Bytes,
+    /// The last time at which a directory on the path was renamed or replaced, in nanoseconds since 1970, or 0. The path
+    /// has led to this file since that time or since the file's ctime, whichever is later.
+    pub path_time: i64,
 }
 
 /// A file of which a part was read. It is found again after a rename, also in another session, and holds nothing open.
@@ -182,7 +185,7 @@ impl Client {
             if let Some(body) = answer.body {
                 let range = within(body.len() as u64);
                 let data = body.slice(range.start as usize..range.end as usize);
-                return Ok(FilePart { data, metadata, source, xattr: answer.xattr });
+                return Ok(FilePart { data, metadata, source, xattr: answer.xattr, path_time: answer.path_time });
             }
             let placement = check_placement(answer.placement).map_err(|error| error.at(path.original()))?;
             let is_frozen = placement.shared.is_some();
@@ -192,7 +195,9 @@ impl Client {
                 // The file was truncated, moved or removed after the answer. The next answer says which.
                 Err(error) if error.reason() == Reason::StaleGeneration && attempt < MAX_ATTEMPTS => attempt += 1,
                 Err(error) => return Err(error.at(path.original())),
-                Ok(data) => return Ok(FilePart { data, metadata, source, xattr: answer.xattr }),
+                Ok(data) => {
+                    return Ok(FilePart { data, metadata, source, xattr: answer.xattr, path_time: answer.path_time });
+                }
             }
         }
     }

@@ -351,7 +351,10 @@ impl Call {
             None => Attempt::Done(Err(crate::Error::protocol("an empty result").into())),
             Some(Answer::Redirect(redirect)) => self.handle_redirect(redirect, owner).await,
             Some(Answer::Error(status)) => self.handle_error(Error::from_rpc_status(status), owner, reclaim_round),
-            Some(answer) => {
+            Some(mut answer) => {
+                if let Some(targets) = &self.targets {
+                    targets.complete_path_time(&mut answer);
+                }
                 let first_send = self.sent.map_or((owner.subtree, reclaim_round), |sent| sent.first_send);
                 let (rank, subtree, epoch) = (owner.rank, owner.subtree, owner.epoch);
                 Attempt::Done(Ok(CallResult { answer, rank, subtree, epoch, first_send }))
@@ -450,7 +453,7 @@ impl Call {
         let session = Arc::clone(&self.session);
         session.handles.lock().insert(ReclaimedHandle { handle, ino, flags: 0 }, subtree);
         session.start_closing(handle);
-        session.close_handle(CloseRequest { handle, report: None, ino }, CLEANUP_TIMEOUT).await;
+        session.close_handle(CloseRequest { handle, ino, ..CloseRequest::default() }, CLEANUP_TIMEOUT).await;
     }
 }
 

@@ -80,7 +80,7 @@ impl Drop for ReadHandle {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let session = Arc::clone(&self.session);
             pando_rpc::spawn_on(&runtime, async move {
-                session.close_handle(CloseRequest { handle, report: None, ino }, CLOSE_TIMEOUT).await
+                session.close_handle(CloseRequest { handle, ino, ..CloseRequest::default() }, CLOSE_TIMEOUT).await
             });
         }
     }

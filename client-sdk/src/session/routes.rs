@@ -28,6 +28,8 @@ pub(super) struct Route {
     pub base: u64,
     /// The version of the route, from the crossing that announced the route.
     pub version: u64,
+    /// The last time at which a directory above the subtree was placed. A later one comes with a new version (R163).
+    pub path_time: i64,
 }
 
 impl Route {
@@ -176,7 +178,7 @@ mod tests {
     }
 
     fn route(subtree: u64, version: u64) -> Route {
-        Route { subtree: SubtreeId(subtree), base: subtree * 100, version }
+        Route { subtree: SubtreeId(subtree), base: subtree * 100, version, path_time: 0 }
     }
 
     fn user(uid: u32) -> Caller {

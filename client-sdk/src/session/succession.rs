@@ -116,7 +116,7 @@ impl Session {
         for kinds::Handle { handle, ino, subtree, .. } in found {
             handles.insert(ReclaimedHandle { handle, ino, flags: 0 }, SubtreeId(subtree));
             handles.start_closing(handle);
-            closes.insert(handle, CloseRequest { handle, report: None, ino });
+            closes.insert(handle, CloseRequest { handle, ino, ..CloseRequest::default() });
         }
         let session = Arc::clone(self);
         pando_rpc::spawn(async move {

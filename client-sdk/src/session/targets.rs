@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_proto::ids::ROOT_SUBTREE;
+use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{Crossing, Target, operation::Op};
 use pando_proto::{Errno, Ino, MAX_PATH_BYTES, SubtreeId};
 
@@ -24,6 +25,8 @@ struct TargetState {
     /// The present path is the end of the original path: it was resolved through directories only, without symlinks and
     /// `..`. Only such a path gives a route that the client may remember.
     is_suffix: bool,
+    /// The last time at which a directory on the part of the path that lies behind was placed (R163).
+    path_time: i64,
 }
 
 /// The targets of a request, at most two, and the subtree to ask next.
@@ -49,12 +52,18 @@ impl Targets {
             let target = field?.as_mut()?;
             let is_absolute = target.base == 0;
             let subtree = if is_absolute { ROOT_SUBTREE } else { start };
-            let mut state = TargetState { subtree, route_version: 0, original: target.clone(), is_suffix: is_absolute };
+            let mut state = TargetState {
+                subtree,
+                route_version: 0,
+                original: target.clone(),
+                is_suffix: is_absolute,
+                path_time: 0,
+            };
             if is_absolute
                 && let Some(caller) = caller
                 && let Some((route, end)) = routes.find(map, caller, &target.path, concerns_name)
             {
-                (state.subtree, state.route_version) = (route.subtree, route.version);
+                (state.subtree, state.route_version, state.path_time) = (route.subtree, route.version, route.path_time);
                 *target = Target { base: route.base, path: remaining_path(&target.path, end) };
             }
             Some(state)
@@ -105,7 +114,9 @@ impl Targets {
         if crossing.subtree == 0 || base.0 == 0 || !base.is_valid() || is_path_too_long {
             return Err(invalid());
         }
-        let route = Route { subtree: SubtreeId(crossing.subtree), base: crossing.base, version: crossing.route };
+        let path_time = state.path_time.max(crossing.path_time);
+        let route =
+            Route { subtree: SubtreeId(crossing.subtree), base: crossing.base, version: crossing.route, path_time };
         let present_base = if target.base == 0 { Ino::ROOT.0 } else { target.base };
         if crossing.path == target.path && crossing.base == present_base {
             // The subtree that was asked does not contain the base, and resolved nothing.
@@ -113,7 +124,7 @@ impl Targets {
                 // The remembered route leads to a directory that belongs to another subtree now.
                 routes.forget(state.subtree);
                 *target = state.original.clone();
-                (state.subtree, state.route_version) = (ROOT_SUBTREE, 0);
+                (state.subtree, state.route_version, state.path_time) = (ROOT_SUBTREE, 0, 0);
                 state.is_suffix = state.original.base == 0;
                 return Ok(ROOT_SUBTREE);
             }
@@ -132,9 +143,19 @@ impl Targets {
             let resolved_before = state.original.path.len() - target.path.len();
             routes.remember(caller, trim_slashes(&state.original.path[..resolved_before + consumed]), route);
         }
-        (state.subtree, state.route_version) = (route.subtree, route.version);
+        (state.subtree, state.route_version, state.path_time) = (route.subtree, route.version, path_time);
         *target = Target { base: crossing.base, path: crossing.path.clone() };
         Ok(route.subtree)
+    }
+
+    /// Extends the path time in an answer to the directories that the last rank has not seen (R163).
+    pub fn complete_path_time(&self, answer: &mut Answer) {
+        let path_time = match answer {
+            Answer::ReadFile(file) => &mut file.path_time,
+            Answer::Readdir(page) => &mut page.path_time,
+            _ => return,
+        };
+        *path_time = self.states[0].as_ref().map_or(0, |state| state.path_time).max(*path_time);
     }
 
     /// Replaces the path in an error by the path that the caller gave. The server names the path of its last request,

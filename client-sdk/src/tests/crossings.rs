@@ -217,6 +217,19 @@ async fn r14_a_client_with_an_old_map_waits_for_the_newer_one() {
     assert_eq!((one.seen().len(), asked(&two)), (1, vec![(2, 200, "x".into(), 5)]));
 }
 
+#[tokio::test]
+async fn r163_a_remembered_route_keeps_its_path_time() {
+    let one =
+        Fake::start(|_| vec![Act::Answer(redirect(vec![Crossing { consumed: 1, path_time: 7, ..to(2, 200, "x") }]))])
+            .await;
+    let two = Fake::start_rank(1, 64, |seen| vec![Act::Answer(correct(seen))]).await;
+    let (client, _map) = fake::client(fake::map(1, &[&one, &two], &[Owned::root(), Owned { route: 1, ..OTHER }]));
+    for _ in 0..2 {
+        assert_eq!(client.read_range("/a/x", 0..1).await.unwrap().path_time, 7);
+    }
+    assert_eq!(one.seen().len(), 1);
+}
+
 /// The server knows only the end of the path.
 #[tokio::test]
 async fn an_error_names_the_path_that_the_caller_gave() {
@@ -285,6 +298,7 @@ async fn r15_a_listing_has_the_attributes_of_other_subtree_roots() {
         };
         let answer = match op(seen) {
             Op::Readdir(_) => Answer::Readdir(ReaddirResponse {
+                path_time: 0,
                 entries: vec![
                     entry("file", FileKind::File, Some(attr())),
                     entry("gone", FileKind::Directory, None),
@@ -331,7 +345,9 @@ async fn a_listing_without_search_permission_has_no_attributes() {
             ..DirEntry::default()
         };
         vec![Act::Answer(match op(seen) {
-            Op::Readdir(_) => Answer::Readdir(ReaddirResponse { entries: (1..=1000).map(entry).collect(), end: true }),
+            Op::Readdir(_) => {
+                Answer::Readdir(ReaddirResponse { entries: (1..=1000).map(entry).collect(), end: true, path_time: 0 })
+            }
             _ => Answer::Error(ProtoError::posix(Errno::EACCES).to_rpc_status()),
         })]
     })

@@ -110,6 +110,24 @@ async fn r23_a_handle_without_a_grant_asks_before_it_writes_beyond_the_size() {
 }
 
 #[tokio::test]
+async fn r148_a_close_tells_whether_each_write_has_had_its_report() {
+    for is_refused in [false, true] {
+        let osds = Osds::start(1).await;
+        let fake = Fake::start(move |seen| match op(seen) {
+            Op::ReportSize(_) if is_refused => vec![Act::Answer(error(Reason::Corrupt))],
+            _ => vec![Act::Answer(answer(seen, 0, true))],
+        })
+        .await;
+        let (client, _map) = fake::client(osds.add_to(fake.map(1)));
+        let file = OpenOptions::new().write(true).open(&client, "/f").await.unwrap();
+        assert_eq!(file.write_at(0, "new").await.is_err(), is_refused);
+        drop(file);
+        let seen = fake.wait_seen(|seen| has_close(seen)).await;
+        assert!(matches!(op(seen.last().unwrap()), Op::Close(close) if close.has_reported_all != is_refused));
+    }
+}
+
+#[tokio::test]
 async fn r19_a_new_owner_gets_the_handle_before_the_close_that_reports() {
     let osds = Osds::start(1).await;
     let mut reclaimed = false;

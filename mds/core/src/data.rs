@@ -11,7 +11,7 @@ use pando_proto::{Errno, Ino};
 use crate::api::FollowUp;
 use crate::block_reason::BlockReason;
 use crate::handles::HandleChange;
-use crate::inode::{Inode, S_ISGID, S_ISUID, encode, in_objects, shared_objects};
+use crate::inode::{Inode, S_ISGID, S_ISUID, encode, in_objects, raise_version, shared_objects};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::object_history;
 use crate::records::Key;
@@ -250,7 +250,7 @@ pub(crate) fn truncate_unreported_grant(view: &mut View<'_>, ino: Ino) -> OpResu
         truncate_objects(view, ino, &mut inode, size)?;
     }
     object_history::note_void_reports(&mut inode, view.ns.config.last_loss);
-    inode.version += 1;
+    raise_version(&mut inode);
     view.put_inode(ino, Arc::new(inode));
     Ok(())
 }

@@ -7,6 +7,8 @@ use pando_proto::mds::OpenFlag;
 use pando_proto::{ClientId, Ino};
 use rustc_hash::FxHashMap;
 
+use crate::object_writers::WriterEnd;
+
 use crate::cross_subtree::types::{HandleState, Holders};
 
 /// Open handle.
@@ -53,7 +55,7 @@ struct InodeHandles {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum HandleChange {
     Open(ClientId, u64, Handle),
-    Close(ClientId, u64),
+    Close(ClientId, u64, WriterEnd),
     Granted(ClientId, u64),
     Orphan(Ino),
     /// An orphan has got a name (R98).
@@ -184,7 +186,7 @@ impl Handles {
     pub fn apply(&mut self, change: HandleChange) {
         match change {
             HandleChange::Open(client, number, handle) => self.open(client, number, handle),
-            HandleChange::Close(client, number) => {
+            HandleChange::Close(client, number, _) => {
                 self.close(client, number);
             }
             HandleChange::Granted(client, number) => {

@@ -113,7 +113,29 @@ pub(crate) fn held_size(inode: &Inode) -> u64 {
 /// Marks a change of the inode itself.
 pub(crate) fn touch(inode: &mut Inode, now: i64) {
     inode.ctime = now;
+    raise_version(inode);
+}
+
+/// Raises the version for a change that leaves the bytes alone. A file keeps its tag, unless a handle may write (R148).
+pub(crate) fn raise_version(inode: &mut Inode) {
+    if inode.tag_version == 0 && is_file(inode) && !inode.is_being_written {
+        inode.tag_version = inode.version;
+    }
     inode.version += 1;
+}
+
+/// Gives a file the tag of its present version, because its bytes may have changed. The digest stays.
+pub(crate) fn end_kept_tag(inode: &mut Inode) {
+    (inode.tag_ino, inode.tag_version) = (0, 0);
+}
+
+/// Sets the primary name of an inode that [`touch`] has marked as changed. All paths below a directory change too (R163).
+pub(crate) fn set_name(inode: &mut Inode, dir: Ino, name: &[u8]) {
+    inode.parent = dir.0;
+    inode.name = Bytes::copy_from_slice(name);
+    if is_dir(inode) {
+        inode.placed_at = inode.ctime;
+    }
 }
 
 /// Returns the ctime that jobs show. Any change ends the one that a promotion has stored (R158).
@@ -145,6 +167,7 @@ pub(crate) fn touch_content(inode: &mut Inode, now: i64) {
     }
     inode.mtime = now;
     touch(inode, now);
+    end_kept_tag(inode);
 }
 
 pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
@@ -173,6 +196,8 @@ pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
         digest: inode.digest.as_deref().copied(),
         inherited_ino: if is_dir(inode) { 0 } else { inode.inherited_ino },
         origin_snapshot: inode.origin.as_ref().map_or(0, |origin| origin.snapshot),
+        tag_version: inode.tag_version,
+        tag_ino: inode.tag_ino,
     }
 }
 

@@ -200,10 +200,10 @@ impl Namespace {
             }
         }
         for &change in &memory.handles {
-            if let HandleChange::Close(client, number) = change
+            if let HandleChange::Close(client, number, end) = change
                 && let Some(handle) = self.handles.get(client, number).filter(|handle| handle.writes())
             {
-                self.note_writer_end(handle.ino, WriterEnd::Closed);
+                self.note_writer_end(handle.ino, end);
             }
             self.handles.apply(change);
             if let HandleChange::Orphan(ino) = change {

@@ -14,7 +14,7 @@ use pando_proto::mds::{CloseResponse, OperationResult};
 
 use crate::Namespace;
 use crate::api::{Context, Outcome};
-use crate::inode::{Inode, in_objects};
+use crate::inode::{Inode, end_kept_tag, in_objects, raise_version};
 use crate::interrupt::OpResult;
 use crate::view::View;
 
@@ -24,6 +24,8 @@ const MAX_RUNNING: usize = 64;
 /// The way in which a handle for writes has ended. A later variant overrules an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum WriterEnd {
+    /// The client has closed the handle, and has reported all its writes.
+    Reported,
     /// The client has closed the handle. It has reported each write that did not fail.
     Closed,
     /// The handle belongs to an earlier epoch, or to another subtree. It may still be open.
@@ -109,7 +111,11 @@ fn settle(view: &mut View<'_>, ino: Ino) -> OpResult<()> {
     }
     crate::data::check_writable(view, ino)?;
     let has_writer = view.ns.handles.has_writer(ino);
-    let mut changed = Inode { is_being_written: has_writer, version: inode.version + 1, ..(*inode).clone() };
+    let mut changed = Inode { is_being_written: has_writer, ..(*inode).clone() };
+    raise_version(&mut changed);
+    if end != WriterEnd::Reported {
+        end_kept_tag(&mut changed);
+    }
     // Backup programs compare the ctime. A file that was only opened and closed keeps it.
     if end == WriterEnd::Killed || end == WriterEnd::Unknown && !has_writer {
         changed.ctime = view.now();
@@ -128,6 +134,7 @@ pub(crate) fn mark_written_file(view: &mut View<'_>, op: Option<&Op>) -> OpResul
     let is_due = |inode: &Inode| !inode.is_being_written || inode.digest.is_some() && matches!(op, Some(Op::Open(_)));
     let Some(inode) = view.try_inode(ino)?.filter(|inode| is_due(inode)) else { return Ok(()) };
     let mut marked = Inode { is_being_written: true, digest: None, ..(*inode).clone() };
+    end_kept_tag(&mut marked);
     if !view.has_staged(ino) {
         view.ns.last_run.only_marks = true;
         marked.version += 1;

@@ -150,6 +150,7 @@ fn walk_to(
             return Err(Errno::ENOTDIR.into());
         }
         tree.check(who, &inode, EXECUTE)?;
+        *tree.path_time() = inode.placed_at.max(*tree.path_time());
         match name.as_ref() {
             b"." => {
                 end = End::Dot;
@@ -339,7 +340,7 @@ pub(crate) fn resolve_pair<T>(
 fn cross_to_name(view: &mut View<'_>, target: u32, entry: &Entry) -> Interrupt {
     let path = if entry.slash { [&entry.name[..], b"/"].concat().into() } else { entry.name.clone() };
     let subtree = view.ns.config.subtree;
-    view.cross(Crossing { target, subtree, base: entry.dir, path, consumed: 0 })
+    view.cross(Crossing { target, subtree, base: entry.dir, path, consumed: 0, path_time: 0 })
 }
 
 /// Continues in the subtree of the first target. The second target is resolved here as far as possible, for the other

@@ -13,7 +13,7 @@ use crate::api::{Change, Context};
 use crate::block_reason::BlockReason;
 use crate::cache::Slot;
 use crate::data::use_objects;
-use crate::inode::{Inode, encode, in_objects, is_file, shared_objects};
+use crate::inode::{Inode, encode, in_objects, is_file, raise_version, shared_objects};
 use crate::interrupt::Interrupt;
 use crate::object_history;
 use crate::records::Key;
@@ -74,7 +74,7 @@ impl Namespace {
         if !in_objects(&intent) {
             object_history::begin(&mut intent, view.ns.config.last_loss);
         }
-        intent.version += 1;
+        raise_version(&mut intent);
         view.put_inode(ino, Arc::new(intent));
         view.put_record(Key::Purge(ino), Some(encode(&purge)));
         view.set_block(ino, Some(BlockReason::Spill));
@@ -102,7 +102,7 @@ impl Namespace {
         }
         done.generation = latest(done.generation, done.spill_generation);
         done.spill_generation = 0;
-        done.version += 1;
+        raise_version(&mut done);
         view.put_inode(ino, Arc::new(done));
         view.put_body(ino, None);
         view.put_record(Key::Purge(ino), None);
@@ -132,7 +132,7 @@ impl Namespace {
         done.generation = latest(done.generation, done.spill_generation + 2);
         done.spill_generation = 0;
         done.max_size = 0;
-        done.version += 1;
+        raise_version(&mut done);
         view.put_inode(ino, Arc::new(done));
         view.put_record(Key::Purge(ino), Some(encode(&purge)));
         view.set_block(ino, Some(BlockReason::Purge));

@@ -32,7 +32,8 @@ impl View<'_> {
 
     /// Records that the target is this inode of another subtree.
     pub fn cross_to_inode(&mut self, subtree: SubtreeId, base: Ino) -> Interrupt {
-        self.cross(Crossing { target: self.target, subtree, base, path: Default::default(), consumed: 0 })
+        let Self { target, path_time, .. } = *self;
+        self.cross(Crossing { target, subtree, base, path: Default::default(), consumed: 0, path_time })
     }
 
     /// Finds the subtree to which an inode belongs. `None` means this subtree (R15).

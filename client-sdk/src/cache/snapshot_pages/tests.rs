@@ -26,7 +26,7 @@ fn directory(files: u64, size: u64, first: u64) -> Vec<DirEntry> {
 
 fn list(all: &[DirEntry], after: &[u8], limit: usize) -> ReaddirResponse {
     let rest = &all[all.partition_point(|entry| entry.name <= after)..];
-    ReaddirResponse { entries: rest.iter().take(limit).cloned().collect(), end: rest.len() <= limit }
+    ReaddirResponse { entries: rest.iter().take(limit).cloned().collect(), end: rest.len() <= limit, path_time: 0 }
 }
 
 #[test]
@@ -56,7 +56,10 @@ fn r135_any_pages_agree_with_their_directories_and_keep_the_budget() {
             if let Some(page) = pages.page_after(dir, &name) {
                 let entries = page.entries_after(&name).to_vec();
                 assert!(page.is_last || !entries.is_empty());
-                assert_eq!(list(all, &name, entries.len()), ReaddirResponse { entries, end: page.is_last });
+                assert_eq!(
+                    list(all, &name, entries.len()),
+                    ReaddirResponse { entries, end: page.is_last, path_time: 0 }
+                );
             }
         }
     }

@@ -115,6 +115,7 @@ pub(crate) fn replace(view: &mut View<'_>, caller: Option<&Caller>, root: &Inode
 
     // 2. The files may be older than before. Incremental backups notice that only by new inode numbers (R107).
     dir.version += 1;
+    dir.placed_at = view.now();
     let shown_ctime = job_ctime(&top);
     top.ctime = view.now();
     if !view.ctx.has_old_ranks {

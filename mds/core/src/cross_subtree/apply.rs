@@ -14,7 +14,7 @@ use super::types::{Holders, all_insertions, all_removals, transfers_inode};
 use crate::Namespace;
 use crate::api::{Change, Context, Outcome, Write};
 use crate::handles::{Handle, HandleChange};
-use crate::inode::{Dentry, decode_inode, encode, is_dir, is_primary, touch, touch_content};
+use crate::inode::{Dentry, decode_inode, encode, is_dir, is_primary, set_name, touch, touch_content};
 use crate::interrupt::{OpResult, corrupt};
 use crate::ops::remove::{drop_directory, drop_link};
 use crate::records::Key;
@@ -99,8 +99,7 @@ fn rename_root(view: &mut View<'_>, dir: Ino, name: &Bytes) -> OpResult<()> {
     if let Some(next) = renamed.replaced.as_mut().and_then(|replaced| replaced.next.as_mut()) {
         next.ctime = renamed.ctime;
     }
-    renamed.parent = dir.0;
-    renamed.name = Bytes::copy_from_slice(name);
+    set_name(&mut renamed, dir, name);
     view.put_inode(root, Arc::new(renamed));
     Ok(())
 }
@@ -151,8 +150,7 @@ fn change_links(view: &mut View<'_>, change: &LinkChange) -> OpResult<()> {
     let (old_dir, new_dir) = (Ino(change.old_dir), Ino(change.new_dir));
     let (removal, insertion) = (change.old_dir != 0, change.new_dir != 0);
     if removal && insertion && (is_dir(&inode) || is_primary(&inode, old_dir, &change.old_name)) {
-        inode.parent = new_dir.0;
-        inode.name = Bytes::copy_from_slice(&change.new_name);
+        set_name(&mut inode, new_dir, &change.new_name);
     } else {
         inode.nlink = (inode.nlink + u32::from(insertion)).saturating_sub(u32::from(removal));
         if removal {
@@ -191,8 +189,7 @@ fn insert_name(view: &mut View<'_>, insertion: &NameInsertion, holders: &Holders
     if !insertion.inode.is_empty() {
         let mut inode = view.keep_arrived(ino, decode_inode(ino, &insertion.inode)?);
         touch(&mut inode, now);
-        inode.parent = dir.0;
-        inode.name = Bytes::copy_from_slice(&insertion.name);
+        set_name(&mut inode, dir, &insertion.name);
         view.put_arrived_inode(ino, inode);
         adopt_handles(view, ino, holders);
     }

@@ -29,6 +29,8 @@ pub struct Crossing {
     /// Length of the part of the target's path, in bytes, that leads from its base to `base` through plain directories.
     /// Zero if the path contained a symlink or `..`.
     pub consumed: u32,
+    /// The last time at which a directory on the resolved part of the path was placed (R163).
+    pub path_time: i64,
 }
 
 /// Crossings of one request, at most one for each target. The client replaces these targets and sends the request to

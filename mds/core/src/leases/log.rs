@@ -16,7 +16,7 @@ use super::MAX_LATER_CHANGES;
 use crate::Namespace;
 use crate::api::{ClientChoices, Context, Outcome};
 use crate::data::{self, check_readable, check_writable};
-use crate::inode::{Inode, in_objects, is_file, placement, touch_content};
+use crate::inode::{Inode, end_kept_tag, in_objects, is_file, placement, touch_content};
 use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::object_history::{MAX_WRITTEN_RANGES, ranges_in};
 use crate::ops::{set_attr, write_file};
@@ -197,6 +197,7 @@ fn report_objects(view: &mut View<'_>, request: &ObjectsWritten) -> OpResult<()>
     let had_digest = inode.digest.take().is_some();
     if request.raises_version || had_digest || before != (inode.size, inode.hole_bytes, inode.object_history.clone()) {
         inode.version += 1;
+        end_kept_tag(&mut inode);
         view.put_inode(ino, Arc::new(inode));
     }
     Ok(())

@@ -59,7 +59,9 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloneTreeRequest) -> OpResult<C
     }
     copy.clone_state = new_state(view, request, &copy, &named)?;
     // The file may replace another one of this name. Incremental backups notice that only by the ctime.
-    if !is_dir(&copy) {
+    if is_dir(&copy) {
+        copy.placed_at = named.ctime;
+    } else {
         copy.ctime = named.ctime;
     }
     let inode = Arc::new(Inode { parent: named.parent, name: named.name, ..copy });

@@ -14,6 +14,7 @@ use crate::api::{Context, Outcome};
 use crate::handles::HandleChange;
 use crate::inode::{attr, placement};
 use crate::interrupt::OpResult;
+use crate::object_writers::WriterEnd;
 use crate::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, request: &CloseRequest) -> OpResult<CloseResponse> {
@@ -36,7 +37,8 @@ pub(crate) fn run(view: &mut View<'_>, request: &CloseRequest) -> OpResult<Close
         changed.is_being_written &= view.ns.grace || view.ns.handles.writing(handle.ino) > 1;
         view.put_inode(handle.ino, Arc::new(changed));
     }
-    view.change_handle(HandleChange::Close(view.ctx.client, request.handle));
+    let end = if request.has_reported_all { WriterEnd::Reported } else { WriterEnd::Closed };
+    view.change_handle(HandleChange::Close(view.ctx.client, request.handle, end));
     Ok(CloseResponse::default())
 }
 

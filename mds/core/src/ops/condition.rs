@@ -1,6 +1,6 @@
 //! The conditions of a put or a removal (R148).
 
-use pando_proto::mds::Condition;
+use pando_proto::mds::{Attr, Condition, Digest};
 use pando_proto::{Errno, Error, Ino};
 
 use crate::inode::{Inode, attr};
@@ -11,11 +11,16 @@ pub(super) fn check(condition: Option<&Condition>, found: Option<(Ino, &Inode)>)
     match (condition, found) {
         (Some(Condition { exists: true, .. }), None) => Err(Errno::ENOENT.into()),
         (Some(Condition { exists: false, .. }), Some(_)) => Err(Errno::EEXIST.into()),
-        (Some(Condition { tag: Some(tag), .. }), Some((ino, inode))) if attr(ino, inode).tag() != *tag => {
+        (Some(Condition { tag: Some(tag), .. }), Some((ino, inode))) if !has_tag(attr(ino, inode), *tag) => {
             Err(Error::explained(Errno::ECANCELED, "the file has changed: read it again".to_owned()).into())
         }
         _ => Ok(()),
     }
+}
+
+/// A client of release 0.5 knows no kept tags, and so names that of the present version.
+fn has_tag(attr: Attr, tag: Digest) -> bool {
+    attr.tag() == tag || Attr { tag_ino: 0, tag_version: 0, ..attr }.tag() == tag
 }
 
 /// Gives a directory with a digest three equal times if a removal with a condition has emptied it. So it looks like a new

@@ -32,5 +32,6 @@ pub(crate) fn run(tree: &mut impl Tree, request: &ReadFileRequest) -> OpResult<R
         body,
         content: content_id(ino, &inode),
         in_snapshot: tree.path_in_snapshot(ino),
+        path_time: *tree.path_time(),
     })
 }

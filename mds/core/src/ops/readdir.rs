@@ -35,7 +35,8 @@ pub(crate) fn run_by_path(tree: &mut impl Tree, request: &ReaddirRequest) -> OpR
     let who = Credentials::new(request.caller.as_ref());
     let (dir, inode) = find_dir(tree, who, request.target.as_ref(), true)?;
     tree.check(who, &inode, READ)?;
-    list(tree, request, dir, &inode)
+    let path_time = inode.placed_at.max(*tree.path_time());
+    Ok(ReaddirResponse { path_time, ..list(tree, request, dir, &inode)? })
 }
 
 /// Returns the next page of a directory that the caller may read.
@@ -45,7 +46,7 @@ fn list(tree: &mut impl Tree, request: &ReaddirRequest, dir: Ino, inode: &Inode)
     }
     let who = Credentials::new(request.caller.as_ref());
     if inode.dead {
-        return Ok(ReaddirResponse { entries: Vec::new(), end: true });
+        return Ok(ReaddirResponse { end: true, ..Default::default() });
     }
     let (most, mut room) = tree.page_limits();
     let limit = if request.limit == 0 { most } else { request.limit.min(most) };
@@ -59,7 +60,7 @@ fn list(tree: &mut impl Tree, request: &ReaddirRequest, dir: Ino, inode: &Inode)
     let searchable = who.may(inode, EXECUTE);
     if !searchable || !(request.want_attrs || request.want_bodies) {
         entries.extend(page.entries.into_iter().map(|(name, dentry)| entry_without_attr(name, dentry)));
-        return Ok(ReaddirResponse { entries, end });
+        return Ok(ReaddirResponse { entries, end, path_time: 0 });
     }
     let mut missing = false;
     for (name, dentry) in page.entries {
@@ -78,7 +79,7 @@ fn list(tree: &mut impl Tree, request: &ReaddirRequest, dir: Ino, inode: &Inode)
             Err(stop) => return Err(stop),
         }
     }
-    if missing { Err(Interrupt::Missing) } else { Ok(ReaddirResponse { entries, end }) }
+    if missing { Err(Interrupt::Missing) } else { Ok(ReaddirResponse { entries, end, path_time: 0 }) }
 }
 
 /// Returns the next page of the entries that have one of these names.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use pando_proto::mds::{FileKind, RenameMode, RenameRequest, RenameResponse, Target};
 use pando_proto::{Errno, Ino};
 
@@ -10,7 +9,7 @@ use crate::clones::replacement::is_remains;
 use crate::cross_subtree::check;
 use crate::cross_subtree::plan::{self, DentryTarget, MovedName, dentry_target, load_target};
 use crate::data::check_unblocked;
-use crate::inode::{Dentry, Inode, is_dir, is_primary, touch, touch_content};
+use crate::inode::{Dentry, Inode, is_dir, is_primary, set_name, touch, touch_content};
 use crate::interrupt::{Interrupt, OpResult, corrupt, invalid};
 use crate::permission::{Credentials, EXECUTE, WRITE};
 use crate::resolve::{Entry, Pair, Resolved, resolve_pair, walk_to_name};
@@ -232,8 +231,7 @@ fn update_parent(view: &mut View<'_>, ino: Ino, inode: &Inode, from: &Entry, to:
     let mut bound = inode.clone();
     touch(&mut bound, view.now());
     if is_primary(inode, from.dir, &from.name) {
-        bound.parent = to.dir.0;
-        bound.name = Bytes::copy_from_slice(&to.name);
+        set_name(&mut bound, to.dir, &to.name);
     } else {
         view.put_link(ino, from.dir, &from.name, false);
         view.put_link(ino, to.dir, &to.name, true);

@@ -8,7 +8,7 @@ use pando_proto::{Errno, Error, Ino, MAX_INLINE_BYTES, Reason};
 
 use crate::cache::Slot;
 use crate::data::check_unblocked;
-use crate::inode::{in_objects, touch};
+use crate::inode::{end_kept_tag, in_objects, touch};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::permission::Credentials;
 use crate::view::View;
@@ -63,6 +63,7 @@ pub(crate) fn accept(view: &mut View<'_>, who: Credentials<'_>, ino: Ino, inode:
         view.put_body(ino, Some(body).filter(|body| !body.is_empty()));
     }
     touch(&mut changed, view.now());
+    end_kept_tag(&mut changed);
     view.put_inode(ino, Arc::new(changed));
     Ok(())
 }

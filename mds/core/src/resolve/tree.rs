@@ -26,6 +26,8 @@ pub(crate) trait Tree {
     fn start(&mut self, target: Option<&Target>) -> OpResult<(Ino, Bytes)>;
     /// Notes that a path has reached an inode.
     fn visit(&mut self, _ino: Ino) {}
+    /// Returns the last time at which a directory on the path so far was placed (R163).
+    fn path_time(&mut self) -> &mut i64;
     /// Reads an inode that was reached by its number.
     fn inode(&mut self, ino: Ino) -> OpResult<Arc<Inode>>;
     /// Reads an inode that was reached by a name.
@@ -98,12 +100,14 @@ pub(crate) fn checked_target(target: Option<&Target>) -> OpResult<&Target> {
 /// Records that another subtree continues from `base`.
 fn cross(view: &mut View<'_>, subtree: SubtreeId, base: Ino, rest: &[(Bytes, usize)], is_plain: bool) -> Interrupt {
     let consumed = if is_plain && rest.len() == 1 { rest[0].1 as u32 } else { 0 };
-    view.cross(Crossing { target: view.target, subtree, base, path: remainder(rest), consumed })
+    let View { target, path_time, .. } = *view;
+    view.cross(Crossing { target, subtree, base, path: remainder(rest), consumed, path_time })
 }
 
 impl Tree for View<'_> {
     fn start(&mut self, target: Option<&Target>) -> OpResult<(Ino, Bytes)> {
         let Target { base, path } = checked_target(target)?;
+        self.path_time = 0;
         let base = match *base {
             0 if self.ns.bounds.parent.is_some() => Ino::ROOT,
             0 => self.root(),
@@ -117,6 +121,10 @@ impl Tree for View<'_> {
 
     fn visit(&mut self, ino: Ino) {
         self.ns.heat.current = ino;
+    }
+
+    fn path_time(&mut self) -> &mut i64 {
+        &mut self.path_time
     }
 
     fn inode(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {

@@ -43,7 +43,10 @@ pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
     };
     // R158: the bytes of an open file may differ from those of its former links, although its ctime is still theirs.
     let own_salt = if inode.was_linked && inode.is_being_written { mix(ino.0) } else { 0 };
+    let (tag_ino, tag_version) = if is_file(&inode) { tag_of_copy(snapshot, ino, &inode) } else { (0, 0) };
     Inode {
+        tag_ino,
+        tag_version,
         inherited_ino: if inode.inherited_ino == 0 { ino.0 } else { inode.inherited_ino },
         link_salt: inode.link_salt.wrapping_add(own_salt),
         job_ctime: inode.job_ctime.clone(),
@@ -70,6 +73,17 @@ pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
         object_history: inode.object_history,
         origin: origin.map(Box::new),
         ..layout
+    }
+}
+
+/// Returns the number and the version that give the copy of a file the tag of that file (R148).
+fn tag_of_copy(snapshot: u32, ino: Ino, file: &Inode) -> (u64, u64) {
+    match file {
+        // Several snapshots may have this version, each with other bytes.
+        Inode { is_being_written: true, .. } => (mix(ino.0) ^ u64::from(snapshot), file.version),
+        Inode { tag_version: 0, .. } => (ino.0, file.version),
+        Inode { tag_ino: 0, .. } => (ino.0, file.tag_version),
+        _ => (file.tag_ino, file.tag_version),
     }
 }
 

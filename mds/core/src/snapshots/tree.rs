@@ -55,6 +55,7 @@ pub(super) struct SnapshotTree<'a, 'b> {
     listed: FxHashMap<Ino, Shown>,
     /// The snapshot that the path has entered.
     pub entered: Option<u32>,
+    path_time: i64,
 }
 
 fn leads_out() -> Interrupt {
@@ -70,7 +71,8 @@ impl<'a, 'b> SnapshotTree<'a, 'b> {
     /// Returns the tree of a directory that has this inode now.
     pub fn new(request: &'a mut Request, context: &'a mut ReadContext<'b>, dir: &Inode) -> Self {
         let way = vec![(Bytes::from_static(DIRECTORY.as_bytes()), Shown::list_of(request.root, dir))];
-        Self { places: Places::new(context.map), request, context, way, listed: FxHashMap::default(), entered: None }
+        let (places, listed) = (Places::new(context.map), FxHashMap::default());
+        Self { places, request, context, way, listed, entered: None, path_time: dir.placed_at }
     }
 
     /// Returns the position of an inode in the way. The resolver names only inodes that it has passed.
@@ -166,6 +168,10 @@ impl Tree for SnapshotTree<'_, '_> {
         Ok((self.way[0].1.id, self.request.path.clone()))
     }
 
+    fn path_time(&mut self) -> &mut i64 {
+        &mut self.path_time
+    }
+
     fn inode(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {
         Ok(Arc::clone(&self.shown(ino)?.inode))
     }
@@ -192,6 +198,8 @@ impl Tree for SnapshotTree<'_, '_> {
             let map = Arc::clone(&self.request.map);
             let snapshot = map.find_snapshot(self.request.subtree, name).ok_or_else(|| unknown(name))?;
             self.entered = Some(snapshot.number);
+            // An earlier snapshot may have had the name.
+            self.path_time = self.path_time.max(snapshot.created);
             (name_of(snapshot.number).into(), self.top(snapshot)?)
         } else {
             let Some(shown) = self.entry(&self.way[at].1.clone(), name)? else { return Ok(None) };

@@ -20,6 +20,7 @@ mod random;
 mod reads;
 mod replacements;
 mod run;
+mod signs_of_change;
 mod snapshots;
 mod subtrees;
 mod summaries;
@@ -95,6 +96,7 @@ pub struct Forest {
     objects: Objects,
     snapshots: snapshots::Snapshots,
     indexes: indexes::Indexes,
+    seen_files: signs_of_change::SeenFiles,
     /// The inode number of each node that was seen, by itself or through a clone.
     numbers: BTreeMap<Id, u64>,
     sweep: sweep::Sweep,
@@ -144,6 +146,7 @@ impl Forest {
             objects: Objects::default(),
             snapshots: snapshots::Snapshots::default(),
             indexes: indexes::Indexes::default(),
+            seen_files: signs_of_change::SeenFiles::default(),
             numbers: BTreeMap::new(),
             sweep: sweep::Sweep::default(),
             trash: trash::Trashes::default(),

@@ -25,6 +25,8 @@ pub struct Node {
     pub nlink: u32,
     pub data: Vec<u8>,
     pub digest: Option<Digest>,
+    /// A number that only the last write has, if there was one after the creation.
+    pub last_write: u64,
     pub target: String,
     pub names: BTreeMap<String, Id>,
     pub parent: Id,
@@ -75,6 +77,7 @@ pub struct Model {
     /// The top directory, if this is a snapshot. No path leaves it.
     pub top: Option<Id>,
     next: Id,
+    writes: u64,
 }
 
 type Res<T> = Result<T, Errno>;
@@ -107,6 +110,7 @@ impl Model {
             nlink: 2,
             data: Vec::new(),
             digest: None,
+            last_write: 0,
             target: String::new(),
             names: BTreeMap::new(),
             parent: ROOT,
@@ -130,6 +134,7 @@ impl Model {
             last_directories: BTreeMap::new(),
             top: None,
             next: 2,
+            writes: 0,
         }
     }
 

@@ -51,6 +51,27 @@ fn r110_an_open_for_writes_marks_the_file_and_its_close_keeps_the_times() {
 }
 
 #[test]
+fn r148_a_tag_outlasts_only_a_writer_that_has_reported_all_writes() {
+    for close in [Some(true), Some(false), None] {
+        let (mut rig, ino, _) = closed_file();
+        let before = rig.stat("f").tag();
+        rig.open("f", 2, W);
+        let opened = rig.stat("f").tag();
+        rig.write_at(ClientId(1), 2, 0, &[8]).unwrap();
+        let written = rig.stat("f").tag();
+        match close {
+            Some(has_reported_all) => {
+                drop(rig.ok(Op::Close(CloseRequest { handle: 2, has_reported_all, ..Default::default() })))
+            }
+            None => drop(rig.ns.close_session(ClientId(1))),
+        }
+        assert!(!settled(&mut rig, ino).is_being_written);
+        assert!(before != opened && opened != written);
+        assert_eq!(rig.stat("f").tag() == written, close == Some(true));
+    }
+}
+
+#[test]
 fn r110_the_end_of_a_session_changes_the_file_also_beside_another_writer() {
     let (mut rig, ino, _) = closed_file();
     for client in [1, 2] {
@@ -100,7 +121,7 @@ fn r110_a_close_with_a_report_needs_no_further_change() {
     let (mut rig, ino, before) = closed_file();
     rig.open("f", 1, W);
     let report = SizeReport { size: 200, truncate_seq: before.truncate_seq, mtime: 0, written: 1, is_one_range: true };
-    rig.ok(Op::Close(CloseRequest { handle: 1, report: Some(report), ino: ino.0 }));
+    rig.ok(Op::Close(CloseRequest { handle: 1, report: Some(report), ino: ino.0, has_reported_all: false }));
     assert_eq!(rig.ns.next_unsettled_file(), None);
     assert!(!settled(&mut rig, ino).is_being_written);
 }

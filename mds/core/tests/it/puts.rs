@@ -51,6 +51,24 @@ fn r148_the_report_of_a_write_ends_a_digest() {
 }
 
 #[test]
+fn r148_a_condition_may_name_the_kept_tag_or_that_of_release_0_5() {
+    for (version, holds) in [(0, false), (1, true), (2, false), (3, true)] {
+        let mut rig = Rig::new(config());
+        rig.ok(write_file("f", b"bytes"));
+        let created = rig.stat("f");
+        for mode in [0o600, 0o640] {
+            rig.ok(chmod("f", mode));
+        }
+        let tag = Digest::of_numbers(created.ino, created.version - 1 + version);
+        let condition = Some(Condition::tagged(tag).into());
+        assert_eq!(
+            rig.run(Op::Unlink(UnlinkRequest { target: at("f"), condition, ..Default::default() })).is_ok(),
+            holds
+        );
+    }
+}
+
+#[test]
 fn r148_a_file_with_a_name_gets_no_digest() {
     let mut rig = after_large_put();
     let again = put("g", Content::Unnamed(rig.stat("f").ino));

@@ -79,6 +79,7 @@ fn a_crossing_has_the_rest_of_the_path_and_what_may_be_skipped() {
             base: root,
             path: Bytes::copy_from_slice(path.as_bytes()),
             consumed,
+            path_time: 0,
         }]
     };
     for (path, rest, consumed) in [
@@ -101,7 +102,7 @@ fn dot_dot_and_absolute_paths_leave_a_subtree_upwards() {
     let (root, dir) = (f.map[&CHILD].root, ino(&mut f, "a"));
     let up = |base, path: &str| {
         let path = Bytes::copy_from_slice(path.as_bytes());
-        vec![Crossing { target: 0, subtree: ROOT_SUBTREE, base, path, consumed: 0 }]
+        vec![Crossing { target: 0, subtree: ROOT_SUBTREE, base, path, path_time: 0, consumed: 0 }]
     };
     assert_eq!(crossings(&mut f, CHILD, stat_of(based(root, "c/../../x"))), up(dir, "x"));
     assert_eq!(crossings(&mut f, CHILD, stat_of(based(root, "s/y"))), up(Ino::ROOT, "a/b/c/y"));

@@ -117,6 +117,7 @@ impl Subtree {
             base: Ino(crossing.base),
             path: crossing.path.clone(),
             consumed: 0,
+            path_time: 0,
         };
         self.redirect_client(job, smallvec![crossing], reads);
     }

@@ -186,6 +186,8 @@ fn r106_a_copy_has_the_attributes_of_its_source_and_none_of_its_state() {
             ..visible.clone()
         };
         let copy = InodeRecord {
+            tag_ino: pando_proto::random::mix(5) ^ u64::from(snapshot),
+            tag_version: 40,
             nlink: 1,
             version: 1,
             origin: origin.map(Box::new),

@@ -19,6 +19,7 @@ struct Remembered {
     subtree: SubtreeId,
     base: u64,
     route: u64,
+    path_time: i64,
 }
 
 #[derive(Clone, Debug)]
@@ -37,10 +38,12 @@ pub struct Client {
     pub last: SubtreeId,
     /// Number of crossings that were followed.
     pub hops: usize,
+    /// The path time of the crossings and the route of the last operation (R163).
+    pub path_time: i64,
 }
 
-/// The path from the root to the base of a target, if it is known.
-type Prefix = Option<Bytes>;
+/// The path from the root to the base of a target with its path time, if it is known.
+type Prefix = Option<(Bytes, i64)>;
 
 pub fn targets_of(op: &mut Op) -> Vec<&mut Target> {
     match op {
@@ -101,6 +104,7 @@ impl Forest {
         mut subtree: SubtreeId,
         mut prefixes: Vec<Prefix>,
     ) -> Result<Reply, Error> {
+        self.client.path_time = prefixes.first().and_then(Option::as_ref).map_or(0, |(_, time)| *time);
         for _ in 0..MAX_HOPS {
             let operation = Operation { op: Some(op.clone()) };
             let crossings = match self.run_at(subtree, client, &operation) {
@@ -113,6 +117,7 @@ impl Forest {
             self.client.hops += 1;
             assert!(!crossings.is_empty());
             for crossing in &crossings {
+                self.client.path_time = self.client.path_time.max(crossing.path_time);
                 let target = &mut targets_of(&mut op)[crossing.target as usize];
                 let prefix = prefixes.get_mut(crossing.target as usize);
                 if let Some(prefix) = prefix {
@@ -126,16 +131,17 @@ impl Forest {
     }
 
     /// Remembers a route. Returns the path from the root to the new base.
-    fn remember(&mut self, uid: u32, prefix: Bytes, target: &Target, crossing: &Crossing) -> Prefix {
+    fn remember(&mut self, uid: u32, (prefix, time): (Bytes, i64), target: &Target, crossing: &Crossing) -> Prefix {
         let consumed = crossing.consumed as usize;
         if consumed == 0 {
             return None;
         }
         let path = joined(&prefix, &target.path[..consumed]);
         let route = self.map[&crossing.subtree].route;
-        let remembered = Remembered { subtree: crossing.subtree, base: crossing.base.0, route };
+        let path_time = time.max(crossing.path_time);
+        let remembered = Remembered { subtree: crossing.subtree, base: crossing.base.0, route, path_time };
         self.client.routes.insert((uid, path.clone()), remembered);
-        Some(path)
+        Some((path, path_time))
     }
 
     /// Finds the longest remembered route for a target that leaves a rest of the path to resolve.
@@ -152,10 +158,10 @@ impl Forest {
             // With an old route, the owner would answer STALE_ROUTE.
             if current && !rest.is_empty() {
                 *target = Target { base: remembered.base, path: rest };
-                return (remembered.subtree, Some(prefix));
+                return (remembered.subtree, Some((prefix, remembered.path_time)));
             }
         }
-        (ROOT_SUBTREE, Some(Bytes::new()))
+        (ROOT_SUBTREE, Some((Bytes::new(), 0)))
     }
 
     /// The subtree into which a subtree was merged, or the subtree itself (R10).

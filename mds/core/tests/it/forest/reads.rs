@@ -33,7 +33,7 @@ fn check_narrowed_mode(attr: &Attr, model: &Model, id: Id) {
 }
 
 impl Forest {
-    fn model_of(&self, source: Source) -> &Model {
+    pub fn model_of(&self, source: Source) -> &Model {
         match source {
             Source::Living => &self.model,
             Source::Snapshot(number) => &self.snapshots.taken[&number].model,
@@ -94,6 +94,7 @@ impl Forest {
             let attr = reply.attr.unwrap();
             assert_eq!(self.content(&attr, reply.placement, reply.body.as_ref()), expected, "I10: {source:?} {path}");
             self.note_content(reply.content, &expected);
+            self.check_signs_of_change(source, path, &reply);
             self.note_token(&attr, reply.placement, expected);
         }
         self.list(source, step, path);

@@ -27,8 +27,10 @@ impl Model {
     }
 
     pub fn written(&mut self, now: i64, root: bool, id: Id) {
+        self.writes += 1;
+        let last_write = self.writes;
         let node = self.edit(id);
-        (node.mtime, node.ctime) = (now, now);
+        (node.mtime, node.ctime, node.last_write) = (now, now, last_write);
         node.digest.take_if(|_| node.kind != FileKind::Directory);
         if !root {
             node.mode &= !0o4000;
