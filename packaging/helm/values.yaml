@@ -54,6 +54,10 @@ s3:
   root: /buckets
   # Host names of the gateways, for clients that name a bucket as BUCKET.NAME.
   domains: []
+  # Origins of web pages that may call the gateways (CORS), such as https://app.example.com.
+  allowOrigins: []
+  # The name of the key for reads without a signature.
+  anonymous: ""
   replicas: 2
 
 resources:

@@ -89,7 +89,10 @@ impl Error {
 impl From<pando_client::Error> for Error {
     fn from(error: pando_client::Error) -> Self {
         let code = match error.errno() {
-            Errno::EDQUOT => Code::QuotaExceeded,
+            Errno::EDQUOT => {
+                let hint = "unfinished uploads count too: see ListMultipartUploads";
+                return Code::QuotaExceeded.because(format!("{error}; {hint}"));
+            }
             Errno::ENOSPC => Code::StorageFull,
             Errno::EACCES | Errno::EPERM | Errno::EROFS => Code::AccessDenied,
             _ if error.is_retryable() || error.reason() == Reason::StaleSession => Code::ServiceUnavailable,

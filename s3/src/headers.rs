@@ -11,6 +11,7 @@ use crate::error::{Code, Result};
 pub(crate) const XATTR: &str = "user.s3";
 pub(crate) const USER_PREFIX: &str = "x-amz-meta-";
 pub(crate) const CHECKSUM_PREFIX: &str = "x-amz-checksum-";
+pub(crate) const ENCODING: &str = "content-encoding";
 /// The line that ties some headers to a content. A write through a mount keeps the attribute, and so does `cp -a`.
 const STAMP: &str = "stamp";
 /// The user metadata in which sync tools keep the time or the hash of a content.
@@ -30,7 +31,9 @@ pub(crate) fn is_of_client(name: &str) -> bool {
 }
 
 fn describes_content(name: &str) -> bool {
-    name.starts_with(CHECKSUM_PREFIX) || name.strip_prefix(USER_PREFIX).is_some_and(|rest| OF_CONTENT.contains(&rest))
+    name == ENCODING
+        || name.starts_with(CHECKSUM_PREFIX)
+        || name.strip_prefix(USER_PREFIX).is_some_and(|rest| OF_CONTENT.contains(&rest))
 }
 
 pub(crate) fn stamp_of(attr: &Attr) -> Digest {
@@ -45,10 +48,10 @@ impl Headers {
             headers.set(name, value);
         }
         // The chunks belong to the request, and not to the object.
-        if let Some(encodings) = headers.0.remove("content-encoding") {
+        if let Some(encodings) = headers.0.remove(ENCODING) {
             let kept = Vec::from_iter(encodings.split(',').filter(|it| it.trim() != "aws-chunked")).join(",");
             if !kept.is_empty() {
-                headers.set("content-encoding", kept.trim());
+                headers.set(ENCODING, kept.trim());
             }
         }
         let of_user =
@@ -98,11 +101,18 @@ impl Headers {
         }
     }
 
+    /// Returns true if the headers were stored with the content that has this stamp.
+    pub fn has_stamp(&self, stamp: Digest) -> bool {
+        self.get(STAMP).is_some_and(|text| u64::from_str_radix(text, 16) == Ok(stamp.low))
+    }
+
     /// Reads the headers of a file, without those that describe an earlier content.
     pub fn of_file(attr: &Attr, xattr: &[u8]) -> Self {
         let mut headers = Self::decode(xattr);
-        if headers.get(STAMP).is_none_or(|text| u64::from_str_radix(text, 16) != Ok(stamp_of(attr).low)) {
-            headers.0.retain(|name, _| !describes_content(name));
+        if !headers.has_stamp(stamp_of(attr)) {
+            // Release 0.5 has stored an encoding without a stamp.
+            let is_unstamped = headers.get(STAMP).is_none();
+            headers.0.retain(|name, _| !describes_content(name) || is_unstamped && name == ENCODING);
         }
         headers
     }

@@ -3,8 +3,11 @@
 mod calls;
 mod checksums;
 mod conditions;
+mod copies;
+mod cors;
 mod documents;
 mod guard;
+mod hashes;
 mod hosts;
 mod lists;
 mod multipart;
@@ -13,18 +16,16 @@ mod payload;
 mod request_body;
 mod stall;
 
-use std::convert::Infallible;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use futures_util::{FutureExt as _, StreamExt as _, stream};
+use futures_util::FutureExt as _;
+use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
-use http_body::{Body as _, Frame};
-use http_body_util::{BodyExt as _, StreamBody};
+use http_body::Body as _;
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use pando_metrics::{Counter, CounterVec, HistogramVec, Metrics};
 use pando_rpc::RateLimitedLog;
@@ -33,9 +34,10 @@ use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{Body, S3Error, S3ErrorCode, S3Result};
+use s3s::{Body, HttpError, S3Error, S3ErrorCode, S3Result};
 use tokio::time::{Instant, timeout};
 
+use self::cors::Origins;
 use self::documents::Document;
 use self::hosts::Hosts;
 use self::request_body::RequestBody;
@@ -45,12 +47,9 @@ use crate::memory::Memory;
 use crate::store::{BUCKET_NAME_RULE, Store};
 use crate::users::{User, Users};
 
-/// A longer copy begins its answer, and then sends a space at this interval. Clients wait about a minute for a byte.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The time for which the rest of a refused body is read. Many clients look at an answer only after their last byte.
 const DRAIN_LIMIT: Duration = Duration::from_secs(10);
 const REGION: &str = "us-east-1";
-const XML_DECLARATION: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
 
 /// The facts about one request that its layers share.
 #[derive(Default)]
@@ -61,6 +60,8 @@ struct Exchange {
     failure: OnceLock<Error>,
     /// The handler has passed its checks, and copies bytes.
     is_copying: AtomicBool,
+    /// The copy continues if the client leaves.
+    must_finish: AtomicBool,
     /// The part of the body that nobody has read.
     unread: Mutex<Option<Incoming>>,
     document: Mutex<Document>,
@@ -122,8 +123,14 @@ impl S3Auth for Handlers {
 impl S3Access for Handlers {
     /// Runs after the check of the signature, and before the library reads an XML body.
     async fn check(&self, cx: &mut S3AccessContext<'_>) -> S3Result {
-        let user = self.users.find(&cx.credentials().ok_or_else(guard::unsigned)?.access_key)?;
         let asked = cx.s3_op().name();
+        let user = match cx.credentials() {
+            Some(credentials) => self.users.find(&credentials.access_key)?,
+            None => {
+                guard::check_anonymous(asked, cx.uri())?;
+                self.users.anonymous().ok_or_else(guard::unsigned)?
+            }
+        };
         let operation = calls::OPERATIONS.iter().find(|it| **it == asked).ok_or_else(|| guard::unsupported(asked))?;
         let exchange = cx.extensions_mut().get::<Arc<Exchange>>().cloned().ok_or_else(guard::unsigned)?;
         let (_, user) = exchange.admitted.get_or_init(|| (operation, user));
@@ -139,7 +146,11 @@ impl S3Access for Handlers {
 /// See the [module](self).
 pub(crate) struct Service {
     library: S3Service,
+    /// The library without its checks, for a request that has passed them.
+    unguarded: S3Service,
+    users: Arc<Users>,
     hosts: Hosts,
+    origins: Origins,
     documents: Memory,
     chunks: Memory,
     durations: HistogramVec,
@@ -151,21 +162,28 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    pub fn new(users: Arc<Users>, store: Store, domains: &[String], metrics: &Metrics) -> Self {
+    pub fn new(users: Arc<Users>, store: Store, domains: &[String], origins: Vec<String>, metrics: &Metrics) -> Self {
         let half_budget = store.memory.free_bytes() / 2;
         let documents = Memory::new(documents::BUDGET_BYTES.max(half_budget));
         let handlers = Handlers { users, store, hosts: Hosts::new(domains), documents: documents.clone() };
         let mut config = S3Config::default();
         config.xml_max_body_size = documents::MAX_BYTES as usize;
-        let mut builder = S3ServiceBuilder::new(handlers.clone());
-        builder.set_config(Arc::new(StaticConfigProvider::new(config.into())));
-        let hosts = handlers.hosts.clone();
-        builder.set_host(hosts.clone());
+        let config = Arc::new(StaticConfigProvider::new(config.into()));
+        let new_builder = || {
+            let mut builder = S3ServiceBuilder::new(handlers.clone());
+            builder.set_config(config.clone());
+            builder.set_host(handlers.hosts.clone());
+            builder
+        };
+        let mut builder = new_builder();
         builder.set_auth(handlers.clone());
-        builder.set_access(handlers);
+        builder.set_access(handlers.clone());
         Self {
             library: builder.build(),
-            hosts,
+            unguarded: new_builder().build(),
+            users: handlers.users,
+            hosts: handlers.hosts,
+            origins: Origins(origins),
             documents,
             chunks: Memory::new(request_body::BUDGET_BYTES.max(half_budget)),
             durations: metrics.histograms(
@@ -184,16 +202,11 @@ impl Service {
     pub async fn answer(self: Arc<Self>, request: Request<Incoming>, peer: Option<IpAddr>) -> Response<Body> {
         let exchange = Arc::<Exchange>::default();
         let may_copy = request.method() == Method::POST || request.headers().contains_key(guard::COPY_SOURCE);
-        let mut running = self.run(request, peer, Arc::clone(&exchange)).boxed();
-        if !may_copy {
-            return running.await;
-        }
-        while !exchange.is_copying.load(Relaxed) {
-            if let Ok(response) = timeout(KEEP_ALIVE_INTERVAL, &mut running).await {
-                return response;
-            }
-        }
-        with_keep_alives(running)
+        let for_browsers = self.origins.headers_for(request.headers());
+        let running = self.run(request, peer, Arc::clone(&exchange)).boxed();
+        let mut response = if may_copy { copies::answer(running, exchange).await } else { running.await };
+        response.headers_mut().extend(for_browsers);
+        response
     }
 
     async fn run(
@@ -251,7 +264,25 @@ impl Service {
         Ok(response)
     }
 
+    /// Runs a request. If the library takes valid keys in a `DeleteObjects` for malformed, it gets them again in another form.
+    async fn call_library(&self, head: Parts, body: Body, exchange: &Exchange) -> Result<Response<Body>, HttpError> {
+        let first_head = (head.method == Method::POST).then(|| head.clone());
+        let response = self.library.call(Request::from_parts(head, body)).await?;
+        // The library parses a body only after it has checked the signature, and the hash of the body.
+        let is_malformed = exchange.operation() == "DeleteObjects"
+            && response.status() == StatusCode::BAD_REQUEST
+            && response.body().bytes().is_some_and(|it| String::from_utf8_lossy(&it).contains("<Code>MalformedXML<"));
+        let resolved = if is_malformed { exchange.document.lock().without_references() } else { None };
+        let (Some(mut head), Some(resolved)) = (first_head, resolved) else { return Ok(response) };
+        let Ok(uri) = format!("{}?delete", head.uri.path()).parse() else { return Ok(response) };
+        head.uri = uri;
+        head.headers.remove(header::AUTHORIZATION);
+        head.headers.insert(header::CONTENT_LENGTH, resolved.len().into());
+        self.unguarded.call(Request::from_parts(head, resolved.into())).await
+    }
+
     async fn call(&self, request: Request<Incoming>, exchange: &Arc<Exchange>) -> Response<Body> {
+        let is_preflight = cors::is_preflight(&request);
         let (mut head, incoming) = request.into_parts();
         let is_empty = incoming.is_end_stream();
         let expects_continue = head.headers.contains_key(header::EXPECT);
@@ -261,14 +292,15 @@ impl Service {
         };
         head.extensions.insert(Arc::clone(exchange));
         let calling = async move {
-            guard::check(&head)?;
+            if is_preflight {
+                return self.origins.answer_preflight(&head.headers);
+            }
+            guard::check(&head, self.users.anonymous().is_some())?;
             if self.hosts.lacks_bucket(&head) {
                 return Err(Code::InvalidRequest.because(format!("the path names no bucket: {}", hosts::CURE)));
             }
-            self.library
-                .call(Request::from_parts(head, body))
-                .await
-                .map_err(|_| Code::InternalError.because("the answer is not valid as HTTP"))
+            let response = self.call_library(head, body, exchange).await;
+            response.map_err(|_| Code::InternalError.because("the answer is not valid as HTTP"))
         };
         let mut response =
             calling.await.and_then(|response| self.amend(response, exchange)).unwrap_or_else(to_response);
@@ -299,35 +331,5 @@ impl Exchange {
 
     fn user(&self) -> Result<&User> {
         Ok(&self.admitted.get().ok_or_else(guard::unsigned)?.1)
-    }
-}
-
-/// Answers with 200 at once, and with the document later. Clients know that it may be an error.
-fn with_keep_alives(running: BoxFuture<'static, Response<Body>>) -> Response<Body> {
-    let rest = stream::unfold(Some(running), |running| async move {
-        let mut running = running?;
-        let Ok(response) = timeout(KEEP_ALIVE_INTERVAL, &mut running).await else {
-            return Some((Bytes::from(" "), Some(running)));
-        };
-        let document = http_body_util::BodyExt::collect(response.into_body()).await.ok()?.to_bytes();
-        Some((document.slice_ref(document.strip_prefix(XML_DECLARATION.as_bytes()).unwrap_or(&document)), None))
-    });
-    let frames =
-        stream::iter([Bytes::from(XML_DECLARATION)]).chain(rest).map(|data| Ok::<_, Infallible>(Frame::data(data)));
-    let mut response = Response::new(Body::http_body_unsync(StreamBody::new(frames)));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/xml"));
-    response
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_long_copy_sends_spaces_and_then_one_document() {
-        let running = tokio::time::sleep(KEEP_ALIVE_INTERVAL * 5 / 2).map(|()| to_response(Error::changing()));
-        let body =
-            http_body_util::BodyExt::collect(with_keep_alives(running.boxed()).into_body()).await.unwrap().to_bytes();
-        assert!(body.starts_with(format!("{XML_DECLARATION}  <Error><Code>ServiceUnavailable").as_bytes()), "{body:?}");
     }
 }

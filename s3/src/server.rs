@@ -44,6 +44,10 @@ pub struct Options {
     pub listen: SocketAddr,
     /// The host names of the gateway. A name below one of them starts with a bucket.
     pub domains: Vec<String>,
+    /// The origins of the web pages that may call the gateway. `*` stands for all.
+    pub origins: Vec<String>,
+    /// The name of the key for reads without a signature.
+    pub anonymous: Option<String>,
     /// The PEM file for TLS.
     pub certificate: Option<PathBuf>,
     /// The keys of the clients.
@@ -62,6 +66,7 @@ pub struct Gateway {
     users: Arc<Users>,
     store: Store,
     domains: Vec<String>,
+    origins: Vec<String>,
     metrics: Arc<Metrics>,
     upload_expiry: Duration,
 }
@@ -112,19 +117,20 @@ impl Gateway {
     /// # Errors
     /// No key works, the address is in use, the directory is missing, or a daemon is too old.
     pub async fn start(options: Options) -> Result<Self, Error> {
-        let users =
-            Users::new(options.keys, options.cluster).map_err(|text| Error::new(Reason::InvalidRequest, text))?;
+        let users = Users::new(options.keys, options.cluster, options.anonymous)
+            .map_err(|text| Error::new(Reason::InvalidRequest, text))?;
         let port = PublicPort::bind(options.listen, options.certificate.as_deref(), MAX_CONNECTIONS).await?;
         check_cluster(&first_session(&users).await?, &options.root).await?;
         if options.certificate.is_none() && !options.listen.ip().is_loopback() {
             tracing::warn!("others in the network can read and repeat requests: add --http-cert FILE");
         }
-        let store = Store { root: Path::new("/").join(options.root).into(), memory: Memory::new(options.budget_bytes) };
+        let store = Store::new(&Path::new("/").join(options.root), Memory::new(options.budget_bytes));
         Ok(Self {
             port,
             users: users.into(),
             store,
             domains: options.domains,
+            origins: options.origins,
             metrics: Metrics::new("s3").into(),
             upload_expiry: options.upload_expiry,
         })
@@ -150,8 +156,8 @@ impl Gateway {
 
     /// Serves until `shutdown`, and then lets the running requests end.
     pub async fn serve(self, shutdown: Shutdown) {
-        let Self { mut port, users, store, domains, metrics, upload_expiry } = self;
-        let service = Arc::new(Service::new(Arc::clone(&users), store.clone(), &domains, &metrics));
+        let Self { mut port, users, store, domains, origins, metrics, upload_expiry } = self;
+        let service = Arc::new(Service::new(Arc::clone(&users), store.clone(), &domains, origins, &metrics));
         let mut connections = JoinSet::new();
         let accepting = async {
             while let Some((peer, handshake)) = port.accept().await {

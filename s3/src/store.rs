@@ -1,7 +1,9 @@
 //! Buckets, objects and uploads as directories and files (R149).
 
 mod buckets;
+mod completions;
 mod draft;
+mod empty_trees;
 mod leftovers;
 mod listing;
 mod names;
@@ -23,6 +25,7 @@ use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{Attr, FileKind, ReaddirRequest, ReaddirResponse};
 
 pub(crate) use self::buckets::Buckets;
+use self::completions::Completions;
 pub(crate) use self::draft::{Draft, WRITE_PIECE_BYTES};
 pub(crate) use self::listing::{Listed, Query};
 pub(crate) use self::names::{BUCKET_NAME_RULE, Key, is_bucket_name};
@@ -41,9 +44,14 @@ const MAX_ATTEMPTS: usize = 100;
 pub(crate) struct Store {
     pub root: Arc<Path>,
     pub memory: Memory,
+    completions: Completions,
 }
 
 impl Store {
+    pub fn new(root: &Path, memory: Memory) -> Self {
+        Self { root: root.into(), memory, completions: Completions::default() }
+    }
+
     pub fn buckets_of(&self, client: &Client) -> Result<Buckets> {
         let client = removing_for(client.refusing_symlinks()?, RemovalPurpose::ForOthers);
         Ok(Buckets { client, store: self.clone() })
@@ -56,6 +64,7 @@ pub(crate) struct Bucket {
     client: Client,
     dir: PathBuf,
     pub memory: Memory,
+    completions: Completions,
 }
 
 /// Returns true for a directory that a client has put as the key `name/`.

@@ -73,20 +73,33 @@ impl User {
 pub(crate) struct Users {
     source: Keys,
     builder: ClientBuilder,
+    /// The name of the key for reads without a signature.
+    anonymous: Option<String>,
     by_access_key: RwLock<BTreeMap<String, Arc<User>>>,
 }
 
 impl Users {
-    /// Reads the keys. Fails if none is valid.
-    pub fn new(source: Keys, builder: ClientBuilder) -> Result<Self, String> {
-        let users = Self { source, builder, by_access_key: RwLock::default() };
+    /// Reads the keys. Fails if none is valid, or if the anonymous one is not.
+    pub fn new(source: Keys, builder: ClientBuilder, anonymous: Option<String>) -> Result<Self, String> {
+        let users = Self { source, builder, anonymous, by_access_key: RwLock::default() };
         let mut problems = users.reload();
         if users.all().is_empty() {
             return Err(problems
                 .pop_first()
                 .unwrap_or_else(|| "--keys has no key: make one with `pando s3 key add`".to_owned()));
         }
+        if let Some(name) = &users.anonymous
+            && users.anonymous().is_none()
+        {
+            return Err(format!("--anonymous: there is no valid key {name:?}: see `pando s3 key ls`"));
+        }
         Ok(users)
+    }
+
+    /// Returns the user of reads without a signature. The removal of its key ends these.
+    pub fn anonymous(&self) -> Option<Arc<User>> {
+        let name = self.anonymous.as_ref()?;
+        self.by_access_key.read().values().find(|user| user.name == *name).cloned()
     }
 
     pub fn find(&self, access_key: &str) -> Result<Arc<User>> {

@@ -106,6 +106,12 @@ class Cluster:
         flags = ["--keys=keys", f"--with={name}.pem", f"--as-user={user}"]
         return json.loads(self.pando("--json", "s3", "key", "add", name, *flags))
 
+    def add_ready_key(self, gateway, name, *rights, **options):
+        """Adds a key, and waits until a running gateway has read it."""
+        key = self.add_key(name, *rights, **options)
+        wait_for(lambda: gateway.call("GET", "/", key=key) != "InvalidAccessKeyId")
+        return key
+
     def pin(self, path, rank):
         self.pando("subtree", "split", path)
         self.pando("subtree", "pin", path, str(rank))

@@ -145,9 +145,9 @@ def test_new_metadata_keep_a_private_file_private(bucket):
     file.chmod(0o600)
     before = file.stat()
     bucket.copy_object(Key="f", CopySource=f"{bucket.name}/f", MetadataDirective="REPLACE", Metadata={"mtime": "1"})
-    assert (file.stat()[:7], bucket.head_object(Key="f")["Metadata"]) == (before[:7], {"mtime": "1"})
+    assert (file.stat()[:7], bucket.get_object(Key="f")["Metadata"]) == (before[:7], {"mtime": "1"})
     file.write_text("SECRET")
-    assert not bucket.head_object(Key="f")["Metadata"]
+    assert "mtime" not in bucket.head_object(Key="f")["Metadata"]
 
 
 def test_new_metadata_reach_no_other_hard_link(bucket):

@@ -65,14 +65,21 @@ def test_an_unknown_wish_is_no_plain_put_or_delete(gateway, bucket):
     assert bucket.get("f") == b"old" and bucket.put("f", ACL="private", Metadata={"a": "b" * 2047})
 
 
+def test_custom_parameters_are_ignored(gateway, bucket):
+    path = f"/{bucket.name}/f?x-purpose=snapshot"
+    assert [gateway.call("PUT", path, b"text"), gateway.call("GET", path), gateway.call("DELETE", path)] == [b"", b"text", b""]
+    assert not bucket.listed() and bucket.name.encode() in gateway.call("GET", "/?x-purpose=snapshot")
+
+
 def test_bad_keys_are_refused_also_as_a_source(gateway, bucket):
     bucket.put("a/b")
     bad = dict.fromkeys([".", "../x", f"../{bucket.name}/a/b", "a//b", "/a/b", "a/./b", "a\0"], "InvalidArgument")
     bad |= {"x" * 256: "KeyTooLongError", ".pando-s3-0/x": "AccessDenied", "a/.pando-put-1": "AccessDenied"}
     for key, code in bad.items():
         path = quote(f"/{bucket.name}/{key}")
-        assert {gateway.call(method, path) for method in ["PUT", "GET", "DELETE"]} == {code}, key
-        assert gateway.call("PUT", f"/{bucket.name}/copy", headers={"x-amz-copy-source": path}) == code
+        assert {gateway.call(method, path) for method in ["PUT", "DELETE"]} == {code}, key
+        copied = gateway.call("PUT", f"/{bucket.name}/copy", headers={"x-amz-copy-source": path})
+        assert gateway.call("GET", path) == copied == (code if code == "AccessDenied" else "NoSuchKey"), key
         assert not bucket.listed(Prefix=key + "/")
     assert bucket.delete_objects(Delete={"Objects": [{"Key": "a/../a/b"}]})["Errors"][0]["Code"] == "InvalidArgument"
     for key, code in {

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from rig import MIB, outcome, refused, run
+from rig import MIB, outcome, refused, run, wait_for
 
 CRC = "x-amz-checksum-crc32"
 
@@ -169,3 +169,59 @@ def test_completions_with_large_documents_do_not_wait_for_each_other(cluster, bu
     for connection in begun:
         connection.send(b" ")
     assert all(b"<ETag>" in outcome(connection) for connection in begun)
+
+
+def test_a_batch_deletes_keys_that_are_written_as_references(gateway, bucket):
+    keys = ["smile-\U0001f600", "escape-\x1b", "&#128512;", "kept"]
+    for key in keys:
+        bucket.put(key)
+    texts = [b"smile-&#128512;", b"escape-&#x1B;", b"&amp;#128512;"]
+    body = b"<Delete>%s</Delete>" % b"".join(b"<Object><Key>%s</Key></Object>" % text for text in texts)
+
+    def delete(hashed, summed):
+        md5 = base64.b64encode(hashlib.md5(summed).digest()).decode()
+        headers = {"x-amz-content-sha256": sha256(hashed), "content-md5": md5}
+        return gateway.call("POST", f"/{bucket.name}?delete&x-purpose=test", body, headers)
+
+    assert [delete(b"", body), delete(body, b"")] == ["XAmzContentSHA256Mismatch", "BadDigest"]
+    assert (delete(body, body).count(b"<Deleted>"), bucket.listed()) == (3, ["kept"])
+
+
+def test_root_and_the_owner_of_a_bucket_list_and_abort_all_uploads(cluster, gateway, bucket):
+    def ids(door):
+        return [it["UploadId"] for it in door.list_multipart_uploads().get("Uploads", [])]
+
+    os.chown(bucket.dir, 21, 21)
+    bucket.dir.chmod(0o777)
+    owner, job, other = (
+        bucket.through(gateway.client(cluster.add_ready_key(gateway, f"user-{uid}", "--rw", user=f"{uid}:{uid}")))
+        for uid in [21, 22, 23]
+    )
+    for manager in [bucket, owner]:
+        own = manager.create_multipart_upload(Key="z")["UploadId"]
+        upload = {"Key": "f", "UploadId": job.create_multipart_upload(Key="f")["UploadId"]}
+        job.upload_part(PartNumber=1, Body=bytes(MIB), **upload)
+        assert (ids(manager), ids(job), ids(other)) == ([upload["UploadId"], own], [upload["UploadId"]], [])
+        assert [it["Size"] for it in manager.list_parts(**upload)["Parts"]] == [MIB]
+        with refused("NoSuchUpload"):
+            other.abort_multipart_upload(**upload)
+        with refused("NoSuchUpload"):
+            manager.upload_part(PartNumber=2, Body=b"", **upload)
+        manager.abort_multipart_upload(**upload)
+        manager.abort_multipart_upload(Key="z", UploadId=own)
+        assert not os.listdir(bucket.dir)
+
+
+def test_a_completion_survives_the_loss_of_its_connection(gateway, bucket):
+    data = os.urandom(8 * MIB)
+    upload = {"Key": "f", "UploadId": bucket.create_multipart_upload(Key="f")["UploadId"]}
+    parts = [{"PartNumber": n, "ETag": bucket.upload_part(PartNumber=n, Body=data, **upload)["ETag"]} for n in range(1, 17)]
+    listed = "".join("<Part><PartNumber>{PartNumber}</PartNumber><ETag>{ETag}</ETag></Part>".format(**it) for it in parts)
+    body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
+    idle = gateway.metric("free_budget_bytes")
+    connection = gateway.begin("POST", f"/{bucket.name}/f?uploadId={upload['UploadId']}", body)
+    wait_for(lambda: gateway.metric("free_budget_bytes") < idle or bucket.listed(), pause=0.005)
+    connection.close()
+    wait_for(lambda: os.listdir(bucket.dir) == ["f"])
+    assert bucket.complete_multipart_upload(MultipartUpload={"Parts": parts}, **upload)["ETag"].endswith('-16"')
+    assert bucket.get("f") == data * 16

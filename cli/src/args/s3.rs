@@ -28,6 +28,23 @@ fn parse_domain(text: &str) -> Result<String, String> {
     }
 }
 
+/// Returns an origin as browsers send it: without a slash at the end, and without the default port.
+fn parse_origin(text: &str) -> Result<String, String> {
+    let origin = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
+    let is_host = |host: &str| {
+        !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:[]".contains(&byte))
+    };
+    match origin.split_once("://") {
+        None if origin == "*" => Ok(origin),
+        Some((scheme, host)) if !scheme.is_empty() && is_host(host) => {
+            let default_port = if scheme == "https" { ":443" } else { ":80" };
+            Ok(origin.strip_suffix(default_port).unwrap_or(&origin).to_owned())
+        }
+        _ => Err("expected `*`, or a scheme and a host without a path or a wildcard, such as https://app.example.com"
+            .to_owned()),
+    }
+}
+
 #[derive(Subcommand, Clone, Debug)]
 pub enum S3Command {
     /// Serve a directory's subdirectories as buckets. The gateway is stateless, so you can run several.
@@ -55,6 +72,12 @@ pub struct S3ServeArgs {
     /// A host name of the gateway, so that clients can also address buckets as BUCKET.NAME. Can be repeated.
     #[arg(long, value_name = "NAME", value_parser = parse_domain)]
     pub domain: Vec<String>,
+    /// Let web pages from this origin, such as https://app.example.com, call the gateway (CORS). `*` allows all. Can be repeated.
+    #[arg(long, value_name = "ORIGIN", value_parser = parse_origin)]
+    pub allow_origin: Vec<String>,
+    /// Serve reads and listings without a signature, with the rights of this key.
+    #[arg(long, value_name = "KEY", requires = "keys")]
+    pub anonymous: Option<String>,
     /// PEM file with a key and certificates. Enables TLS for clients and metrics.
     #[arg(long, value_name = "FILE", value_parser = path::parser())]
     pub http_cert: Option<PathBuf>,

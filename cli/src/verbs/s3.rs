@@ -94,6 +94,8 @@ impl Running {
             root: args.dir,
             listen: args.listen,
             domains: args.domain,
+            origins: args.allow_origin,
+            anonymous: args.anonymous,
             certificate: args.http_cert,
             keys: args.keys.map_or(Keys::Single(temporary), |dir| Keys::Directory(KeyDirectory(dir))),
             cluster: session.builder_without_credential(),

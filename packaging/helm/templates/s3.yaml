@@ -45,6 +45,12 @@ spec:
             - {{ print "--domain=" . | quote }}
             {{- end }}
             {{- end }}
+            {{- range $s3.allowOrigins }}
+            - {{ print "--allow-origin=" . | quote }}
+            {{- end }}
+            {{- with $s3.anonymous }}
+            - {{ print "--anonymous=" . | quote }}
+            {{- end }}
             - --listen=0.0.0.0:7280
             - --http=0.0.0.0:7281
             {{- if $s3.tls }}

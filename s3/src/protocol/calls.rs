@@ -12,7 +12,7 @@ use crate::error::{Code, Result};
 use crate::headers::{CHECKSUM_PREFIX, Headers, USER_PREFIX};
 use crate::store::Buckets;
 
-/// A request with a valid signature.
+/// A request with a valid signature, or an anonymous read.
 pub(super) struct Call {
     pub buckets: Buckets,
     pub uri: Uri,
@@ -47,6 +47,11 @@ impl Call {
     pub fn begin_copy(&self) {
         *self.exchange.document.lock() = <_>::default();
         self.exchange.is_copying.store(true, Relaxed);
+    }
+
+    /// Lets the call run to its end if the client leaves.
+    pub fn outlive_connection(&self) {
+        self.exchange.must_finish.store(true, Relaxed);
     }
 
     fn end<T>(self, outcome: Result<T>) -> S3Result<S3Response<T>> {

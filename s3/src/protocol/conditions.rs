@@ -9,7 +9,7 @@ use s3s::dto::{ETag, Timestamp, TimestampFormat};
 use super::calls::Call;
 use super::guard::unsupported;
 use crate::error::{Code, Error, Result};
-use crate::store::{Bucket, Key};
+use crate::store::{Bucket, Key, Object};
 
 /// The tag for a text that is no ETag of the gateway. No object has it.
 const FOREIGN: Digest = Digest::new(1, u32::MAX);
@@ -61,13 +61,13 @@ pub(super) async fn of_change(call: &Call, bucket: &Bucket, key: Key<'_>) -> Res
 }
 
 /// Checks the conditions of a read, whose headers have a prefix for a copy. Returns false if the client has the object.
-pub(super) fn is_modified(call: &Call, prefix: &str, attr: &Attr) -> Result<bool> {
+pub(super) fn is_modified(call: &Call, prefix: &str, object: &Object) -> Result<bool> {
     let header = |name: &str| {
         let found = call.headers.keys().find(|it| it.as_str().strip_prefix(prefix) == Some(name))?;
         call.header(found.as_str())
     };
-    let matches = |list| is_among(attr, list);
-    let is_older = |text| Some(time_of(attr.mtime)? <= Timestamp::parse(TimestampFormat::HttpDate, text).ok()?);
+    let matches = |list| is_among(&object.attr, list);
+    let is_older = |text| Some(time_of(object.modified)? <= Timestamp::parse(TimestampFormat::HttpDate, text).ok()?);
     // An ETag overrules a time.
     let is_known = |etag, time| header(etag).map(matches).or_else(|| header(time).and_then(is_older));
     if is_known("if-match", "if-unmodified-since") == Some(false) {

@@ -53,6 +53,13 @@ impl Document {
         self.received.is_some()
     }
 
+    /// Returns an unparsed body with characters in the place of the references that the library does not know, if it has any.
+    pub fn without_references(&self) -> Option<Bytes> {
+        let text = str::from_utf8(&self.received.as_ref()?.0).ok()?;
+        let resolved = resolve_references(text);
+        (resolved != text).then(|| resolved.into())
+    }
+
     /// Notes the next bytes of a body.
     pub fn receive(&mut self, data: &[u8]) -> Result<()> {
         let Some((copy, deadline)) = &mut self.received else { return Ok(()) };
@@ -97,5 +104,38 @@ impl Document {
             memory.try_reserve(document.len() as u64)?
         };
         Ok(reserved.attach(document))
+    }
+}
+
+/// Replaces the references to characters beyond U+FFFF, such as `&#128512;`, and to control characters, which listings use.
+fn resolve_references(text: &str) -> String {
+    let mut pieces = text.split("&#");
+    let mut resolved = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let found = piece.split_once(';').and_then(|(number, rest)| {
+            let code = number.strip_prefix('x').map_or_else(|| number.parse(), |hex| u32::from_str_radix(hex, 16));
+            Some((char::from_u32(code.ok()?)?, rest))
+        });
+        match found {
+            Some((it @ ('\x01'..='\x08' | '\x0b' | '\x0c' | '\x0e'..='\x1f' | '\u{fffe}'..), rest)) => {
+                resolved.push(it);
+                resolved.push_str(rest);
+            }
+            _ => resolved.extend(["&#", piece]),
+        }
+    }
+    resolved
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_references_that_the_library_refuses_are_resolved() {
+        assert_eq!(resolve_references("a&#128512;&#x1F600;b&#27;"), "a\u{1f600}\u{1f600}b\x1b");
+        for kept in ["&#38;#128512;", "&amp;#128512;", "&#13;&#60;&#233;", "&#0;&#xD800;&#x110000;", "&#;&#128512"] {
+            assert_eq!(resolve_references(kept), kept);
+        }
     }
 }

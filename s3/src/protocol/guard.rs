@@ -16,7 +16,9 @@ const MAX_PARAMETERS: usize = 100;
 /// The library takes a repeated header for a missing one.
 const SINGLE_HEADERS: [&str; 5] = ["host", "authorization", "content-type", "if-match", "if-none-match"];
 /// The parameters that a change may have. With another one, the library might take it for a plain PUT or DELETE.
-const PARAMETERS_OF_CHANGES: [&str; 6] = ["delete", "partNumber", "uploadId", "uploads", "versionId", "x-id"];
+const PARAMETERS_OF_CHANGES: [&str; 5] = ["delete", "partNumber", "uploadId", "uploads", "versionId"];
+const ANONYMOUS_OPERATIONS: [&str; 6] =
+    ["GetObject", "HeadObject", "ListObjects", "ListObjectsV2", "HeadBucket", "GetBucketLocation"];
 /// The starts of the headers that ask for a promise which the gateway would not keep.
 const UNSUPPORTED: [&str; 9] = [
     "server-side-encryption",
@@ -53,7 +55,19 @@ pub(super) fn is_amz(name: &str) -> bool {
     name.to_ascii_lowercase().starts_with(AMZ_PREFIX)
 }
 
-pub(super) fn check(head: &Parts) -> Result<()> {
+/// Returns true for a parameter that S3 only logs, such as `x-purpose` of Elasticsearch.
+pub(super) fn is_custom(name: &str) -> bool {
+    name.starts_with("x-") && !is_amz(name)
+}
+
+/// Checks that a request without a signature is a read that anybody may make.
+pub(super) fn check_anonymous(operation: &str, uri: &Uri) -> Result<()> {
+    // With `response-content-type`, a link could turn any object into a web page.
+    let sets_headers = parameters(uri).any(|(name, _)| name.starts_with("response-"));
+    if ANONYMOUS_OPERATIONS.contains(&operation) && !sets_headers { Ok(()) } else { Err(unsigned()) }
+}
+
+pub(super) fn check(head: &Parts, allows_anonymous: bool) -> Result<()> {
     let query = Vec::from_iter(parameters(&head.uri).take(MAX_PARAMETERS + 1));
     let is_repeated = |at: usize| query[..at].iter().any(|(earlier, _)| *earlier == query[at].0);
     if query.len() > MAX_PARAMETERS || (0..query.len()).any(is_repeated) {
@@ -64,14 +78,19 @@ pub(super) fn check(head: &Parts) -> Result<()> {
     if head.method == Method::POST && text(&head.headers, "content-type").is_some_and(is_form) {
         return Err(Code::NotImplemented.because("the gateway takes no POST forms: use a presigned PUT"));
     }
-    check_headers(&head.headers, signed_names(&head.headers, &parameter)?)?;
-
     let is_change = head.method != Method::GET && head.method != Method::HEAD;
+    let signed = signed_names(&head.headers, &parameter)?;
+    if signed.is_none() && (is_change || !allows_anonymous) {
+        return Err(unsigned());
+    }
+    check_headers(&head.headers, signed)?;
+
     for (name, value) in &query {
         // A presigned URL can carry headers as parameters.
         let as_header = name.to_ascii_lowercase();
         check_supported(&as_header, value)?;
-        let is_known = PARAMETERS_OF_CHANGES.contains(&&**name) || is_amz(name) && as_header != COPY_SOURCE;
+        let is_known =
+            PARAMETERS_OF_CHANGES.contains(&&**name) || is_custom(name) || is_amz(name) && as_header != COPY_SOURCE;
         if is_change && !is_known || name == "versionId" && value != "null" {
             return Err(unsupported(name));
         }
@@ -87,15 +106,15 @@ pub(super) fn check(head: &Parts) -> Result<()> {
     Err(Code::InvalidArgument.because("the parameters fit no call: a part needs `partNumber` and `uploadId`"))
 }
 
-/// Returns the names of the headers that the signature covers, as the library will read them.
-fn signed_names<'a>(headers: &'a HeaderMap, parameter: &dyn Fn(&str) -> Option<&'a str>) -> Result<&'a str> {
+/// Returns the names of the headers that the signature covers, as the library will read them. `None` means no signature.
+fn signed_names<'a>(headers: &'a HeaderMap, parameter: &dyn Fn(&str) -> Option<&'a str>) -> Result<Option<&'a str>> {
     let authorization = text(headers, "authorization");
     if parameter("Signature").is_some() || authorization.is_some_and(|it| it.starts_with("AWS ")) {
         return Err(Code::InvalidRequest
             .because("the gateway needs signature version 4: set signature_version='s3v4' in the client"));
     }
     let fields = match (parameter("X-Amz-Signature"), authorization) {
-        (None, None) => return Err(unsigned()),
+        (None, None) => return Ok(None),
         (Some(_), Some(_)) => None,
         (Some(_), None) => {
             if parameter("X-Amz-Expires")
@@ -128,10 +147,10 @@ fn signed_names<'a>(headers: &'a HeaderMap, parameter: &dyn Fn(&str) -> Option<&
         return Err(Code::AuthorizationHeaderMalformed
             .because("a region has lower-case letters, digits and hyphens: use us-east-1"));
     }
-    Ok(names)
+    Ok(Some(names))
 }
 
-fn check_headers(headers: &HeaderMap, signed: &str) -> Result<()> {
+fn check_headers(headers: &HeaderMap, signed: Option<&str>) -> Result<()> {
     for (name, value) in headers {
         let is_amz = name.as_str().starts_with(AMZ_PREFIX);
         let is_repeated =
@@ -140,13 +159,15 @@ fn check_headers(headers: &HeaderMap, signed: &str) -> Result<()> {
             return Err(Code::InvalidArgument.because(format!("the header `{name}` must come once, and in UTF-8")));
         };
         // An added `x-amz-copy-source` would turn a presigned upload into a copy.
-        if (is_amz && name != CONTENT_HASH || name == "host") && !signed.split(';').any(|it| it == name) {
+        if (is_amz && name != CONTENT_HASH || name == "host")
+            && signed.is_some_and(|all| !all.split(';').any(|it| it == name))
+        {
             return Err(Code::AccessDenied.because(format!("the header `{name}` is not signed")));
         }
         check_supported(name.as_str(), value)?;
     }
     // The library leaves a missing header out of the signed text.
-    match signed.split(';').chain(["host"]).all(|name| headers.contains_key(name)) {
+    match signed.into_iter().flat_map(|all| all.split(';')).chain(["host"]).all(|name| headers.contains_key(name)) {
         true => Ok(()),
         false => Err(Code::SignatureDoesNotMatch.because("a signed header is missing: does a proxy remove it?")),
     }

@@ -21,7 +21,7 @@ use crate::users::User;
 /// The time for which a host name that names no bucket is not looked up again, and the number of such names.
 const PLAIN_TIME: Duration = Duration::from_secs(1);
 const MAX_PLAIN_NAMES: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
-const PARAMETERS_OF_LIST_BUCKETS: [&str; 5] = ["bucket-region", "continuation-token", "max-buckets", "prefix", "x-id"];
+const PARAMETERS_OF_LIST_BUCKETS: [&str; 4] = ["bucket-region", "continuation-token", "max-buckets", "prefix"];
 pub(super) const CURE: &str = "set the client to path style, or give the gateway its name with `--domain`";
 
 /// The host names of a gateway.
@@ -121,7 +121,12 @@ fn normalized(name: &str) -> String {
 pub(super) fn check_call(operation: &str, uri: &Uri) -> Result<()> {
     let is_foreign = |name: &str, value: &str| match name {
         "x-id" => value != operation,
-        _ => operation == "ListBuckets" && !PARAMETERS_OF_LIST_BUCKETS.contains(&name) && !guard::is_amz(name),
+        _ => {
+            operation == "ListBuckets"
+                && !PARAMETERS_OF_LIST_BUCKETS.contains(&name)
+                && !guard::is_amz(name)
+                && !guard::is_custom(name)
+        }
     };
     if guard::parameters(uri).any(|(name, value)| is_foreign(&name, &value)) {
         let text = format!("the path asks for {operation}, but the parameters do not: {CURE}");

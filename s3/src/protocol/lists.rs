@@ -138,16 +138,16 @@ impl Page {
     }
 
     fn objects(&self, has_owners: bool) -> Vec<Object> {
-        let object = |key: &str, attr: &Attr| Object {
+        let object = |key: &str, attr: &Attr, modified| Object {
             key: self.encoding.key(key),
             e_tag: etag_of(attr),
-            last_modified: time_of(attr.mtime),
+            last_modified: time_of(modified),
             size: Some(attr.size.cast_signed()),
             owner: has_owners.then(|| owner(attr.uid)).flatten(),
             storage_class: Some(ObjectStorageClass::from_static(STORAGE_CLASS)),
             ..Default::default()
         };
-        self.entries.iter().filter_map(|it| Some(object(&it.key, it.attr.as_ref()?))).collect()
+        self.entries.iter().filter_map(|it| Some(object(&it.key, it.attr.as_ref()?, it.modified))).collect()
     }
 }
 

@@ -24,7 +24,7 @@ fn part_number(given: i32) -> Result<u32> {
     number.ok_or_else(|| Code::InvalidArgument.because("parts have the numbers 1 to 10,000: use larger parts"))
 }
 
-fn algorithm_of(upload: &Upload<'_>) -> Result<Option<Algorithm>> {
+fn algorithm_of(upload: &Upload) -> Result<Option<Algorithm>> {
     upload.headers.get(ALGORITHM_HEADER).map(Algorithm::parse).transpose()
 }
 
@@ -91,8 +91,8 @@ pub(super) async fn upload_part_copy(call: &mut Call, input: UploadPartCopyInput
 pub(super) async fn list_parts(call: &mut Call, input: ListPartsInput) -> Result<ListPartsOutput> {
     let size = page_size(input.max_parts)?;
     let bucket = call.buckets.get(&input.bucket)?;
-    let upload = bucket.upload(Key::to_write(&input.key)?, &input.upload_id).await?;
-    let shown = |Part { number, object: Object { attr, headers } }| {
+    let upload = bucket.managed_upload(Key::to_write(&input.key)?, &input.upload_id).await?;
+    let shown = |Part { number, object: Object { attr, headers, .. } }| {
         let mut part = dto::Part {
             part_number: Some(number.cast_signed()),
             e_tag: etag_of(&attr),
@@ -124,7 +124,12 @@ pub(super) async fn abort_multipart_upload(
     input: AbortMultipartUploadInput,
 ) -> Result<AbortMultipartUploadOutput> {
     let bucket = call.buckets.get(&input.bucket)?;
-    bucket.upload(Key::to_write(&input.key)?, &input.upload_id).await?.remove().await.map(|()| Default::default())
+    bucket
+        .managed_upload(Key::to_write(&input.key)?, &input.upload_id)
+        .await?
+        .remove()
+        .await
+        .map(|()| Default::default())
 }
 
 /// Returns the range of a part in a complete object, and the number of its parts. If their sizes are not known, it has one.
@@ -173,7 +178,7 @@ fn choose(listed: Vec<CompletedPart>) -> Result<(Vec<Chosen>, Digest)> {
 }
 
 /// Compares the chosen parts with the stored ones, and returns their sizes.
-async fn measure(upload: &Upload<'_>, chosen: &[Chosen], composite: &mut Summer) -> Result<Vec<u64>> {
+async fn measure(upload: &Upload, chosen: &[Chosen], composite: &mut Summer) -> Result<Vec<u64>> {
     let mut stored = upload.parts(0);
     let mut sizes = Vec::new();
     for (index, Chosen { number, digest, checksum }) in chosen.iter().enumerate() {
@@ -204,7 +209,7 @@ async fn measure(upload: &Upload<'_>, chosen: &[Chosen], composite: &mut Summer)
 async fn assemble(
     call: &Call,
     (bucket, key): (&Bucket, Key<'_>),
-    upload: &Upload<'_>,
+    upload: &Upload,
     chosen: &[Chosen],
     digest: Digest,
 ) -> Result<Object> {
@@ -226,15 +231,17 @@ async fn assemble(
         return Err(Code::InvalidRequest.because(format!("the parts have {size} bytes, and not the announced size")));
     }
 
+    bucket.precheck(key, condition).await?;
     let mut draft = bucket.draft(key, size).await?;
     let mut full = Summer::new(algorithm.filter(|_| !is_composite));
     call.begin_copy();
+    call.outlive_connection();
     for part in chosen {
         payload::append(upload.open_part(part.number, part.digest).await?, &mut draft, &mut |data| full.update(data))
             .await?;
     }
     full.finish(expected, None, &mut headers)?;
-    Ok(Object { attr: bucket.put(key, draft, (digest, &headers), condition).await?, headers })
+    Ok(Object::written(bucket.put(key, draft, (digest, &headers), condition).await?, headers))
 }
 
 pub(super) async fn complete_multipart_upload(
@@ -245,6 +252,12 @@ pub(super) async fn complete_multipart_upload(
     let key = Key::to_write(&input.key)?;
     let (chosen, digest) = choose(input.multipart_upload.and_then(|it| it.parts).unwrap_or_default())?;
     let upload = bucket.upload(key, &input.upload_id).await;
+    // A repetition waits for the first request, and then finds the parts gone.
+    let lock = upload.as_ref().map(Upload::completion_lock).unwrap_or_default();
+    if lock.try_lock().is_err() {
+        call.begin_copy();
+    }
+    let _turn = lock.lock().await;
     let assembled = match &upload {
         Ok(upload) => assemble(call, (bucket, key), upload, &chosen, digest).await,
         Err(error) => Err(error.clone()),

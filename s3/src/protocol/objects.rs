@@ -17,6 +17,7 @@ use super::calls::Call;
 use super::checksums::{self, ALGORITHM_HEADER, Algorithm, COMPOSITE, FULL_OBJECT, TYPE_HEADER, fields};
 use super::conditions::{self, etag_of, time_of};
 use super::guard::{self, unsupported};
+use super::hashes;
 use super::multipart::part_of;
 use super::payload::{self, Payload};
 use crate::error::{Code, Error, Result};
@@ -46,12 +47,22 @@ fn chosen(range: Option<Range>, size: u64) -> Option<ops::Range<u64>> {
     range.map_or(Some(0..size), |range| range.check(size).ok().filter(|range| !range.is_empty()))
 }
 
+/// Returns the type of an object that has no stored one. A file from a mount gets it from its name.
+fn default_type(key: &str, object: &Object) -> &'static str {
+    let by_name = if object.attr.digest.is_none() { mime_guess::from_path(key).first_raw() } else { None };
+    by_name.unwrap_or("application/octet-stream")
+}
+
 /// Checks the conditions of a GET or HEAD, and gives the answer the headers of the object.
-fn describe(call: &mut Call, object: &Object, range: Option<Range>, part: Option<i32>) -> Result<()> {
+fn describe(call: &mut Call, key: &str, object: &Object, range: Option<Range>, part: Option<i32>) -> Result<()> {
     let size = object.attr.size;
-    if !conditions::is_modified(call, "", &object.attr)? {
+    if !conditions::is_modified(call, "", object)? {
         call.answer_headers
             .extend(etag_of(&object.attr).and_then(|it| Some((http::header::ETAG, it.to_http_header().ok()?))));
+        // RFC 9110, 15.4.5: a cache renews its copy with these.
+        for (name, value) in object.headers.iter().filter(|(name, _)| matches!(*name, "cache-control" | "expires")) {
+            call.answer_with(name, value);
+        }
         return Err(Code::NotModified.because("Not Modified"));
     }
     if part.is_some() && call.header("range").is_some() {
@@ -70,7 +81,7 @@ fn describe(call: &mut Call, object: &Object, range: Option<Range>, part: Option
     };
     call.answer_with("accept-ranges", "bytes");
     call.answer_with("content-length", &(end - start).to_string());
-    call.answer_with("content-type", "application/octet-stream");
+    call.answer_with("content-type", default_type(key, object));
     if range.is_some() {
         call.answer_with("content-range", &format!("bytes {start}-{}/{size}", end - 1));
     } else if call.header("x-amz-checksum-mode").is_some()
@@ -92,17 +103,18 @@ fn describe(call: &mut Call, object: &Object, range: Option<Range>, part: Option
 }
 
 pub(super) async fn head_object(call: &mut Call, input: HeadObjectInput) -> Result<HeadObjectOutput> {
-    let object = call.buckets.get(&input.bucket)?.find(Key::to_read(&input.key)?).await?;
+    let bucket = call.buckets.get(&input.bucket)?;
+    let key = Key::to_read(&input.key)?;
+    let mut object = bucket.find(key).await?;
+    if hashes::is_hashable(&object.attr) {
+        object = Box::pin(hashes::find_hashed(&bucket, key)).await?;
+    }
     let range = match input.part_number {
         Some(number) => part_of(&object, number)?.0,
         None => input.range,
     };
-    describe(call, &object, range, input.part_number)?;
-    Ok(HeadObjectOutput {
-        e_tag: etag_of(&object.attr),
-        last_modified: time_of(object.attr.mtime),
-        ..Default::default()
-    })
+    describe(call, &input.key, &object, range, input.part_number)?;
+    Ok(HeadObjectOutput { e_tag: etag_of(&object.attr), last_modified: time_of(object.modified), ..Default::default() })
 }
 
 pub(super) async fn get_object(call: &mut Call, input: GetObjectInput) -> Result<GetObjectOutput> {
@@ -112,7 +124,7 @@ pub(super) async fn get_object(call: &mut Call, input: GetObjectInput) -> Result
         Some(number) => part_of(&Box::pin(bucket.find(key)).await?, number)?.0,
         None => input.range,
     };
-    let (object, content) = loop {
+    let (mut object, content) = loop {
         let found = bucket.get(key, &|size| chosen(range, size).unwrap_or_default()).await?;
         // A browser that resumes a download gets the whole object, if that is another one now.
         let is_other = call.header("if-range").is_some_and(|etag| conditions::parse_etag(etag) != found.0.attr.tag());
@@ -120,7 +132,8 @@ pub(super) async fn get_object(call: &mut Call, input: GetObjectInput) -> Result
             break found;
         }
     };
-    describe(call, &object, range, input.part_number)?;
+    hashes::recover_encoding(&bucket, key, &mut object).await?;
+    describe(call, &input.key, &object, range, input.part_number)?;
     let body = match content {
         Content::Whole(data) => Body::from(data),
         open => {
@@ -135,7 +148,7 @@ pub(super) async fn get_object(call: &mut Call, input: GetObjectInput) -> Result
     Ok(GetObjectOutput {
         body: Some(body.into()),
         e_tag: etag_of(&object.attr),
-        last_modified: time_of(object.attr.mtime),
+        last_modified: time_of(object.modified),
         ..Default::default()
     })
 }
@@ -165,9 +178,11 @@ pub(super) async fn open_source(call: &Call, source: &CopySource, range: Option<
         return Err(unsupported("an ARN as the source"));
     };
     check_version(version_id.as_deref())?;
-    let found =
-        call.buckets.get(bucket)?.get(Key::to_read(key)?, &|size| chosen(range, size).unwrap_or_default()).await?;
-    if conditions::is_modified(call, "x-amz-copy-source-", &found.0.attr)? {
+    let bucket = call.buckets.get(bucket)?;
+    let key = Key::to_read(key)?;
+    let mut found = bucket.get(key, &|size| chosen(range, size).unwrap_or_default()).await?;
+    hashes::recover_encoding(&bucket, key, &mut found.0).await?;
+    if conditions::is_modified(call, "x-amz-copy-source-", &found.0)? {
         Ok(found)
     } else {
         Err(Error::failed_condition())
@@ -192,6 +207,7 @@ pub(super) async fn copy_object(call: &mut Call, input: CopyObjectInput) -> Resu
     if is_own_source && has_one_name && call.header(ALGORITHM_HEADER).is_none() && bucket.may_write(key).await? {
         return bucket.replace_headers(key, source, headers, condition).await.map(copied);
     }
+    bucket.precheck(key, condition).await?;
     // New metadata must not bring old bytes back. A client without such a condition just tries again.
     let is_own_condition = is_own_source && condition.is_none_or(|it| it == Condition::PRESENT);
     if is_own_condition {
@@ -204,13 +220,12 @@ pub(super) async fn copy_object(call: &mut Call, input: CopyObjectInput) -> Resu
     let digest = payload::copy(content, &mut draft, algorithm, &mut headers).await?;
     match bucket.put(key, draft, (digest, &headers), condition).await {
         Err(error) if is_own_condition && error.code == Code::PreconditionFailed => Err(Error::changing()),
-        made => Ok(copied(Object { attr: made?, headers })),
+        made => Ok(copied(Object::written(made?, headers))),
     }
 }
 
-fn copied(Object { attr, headers }: Object) -> CopyObjectOutput {
-    let mut result =
-        CopyObjectResult { e_tag: etag_of(&attr), last_modified: time_of(attr.mtime), ..Default::default() };
+fn copied(Object { attr, headers, modified, .. }: Object) -> CopyObjectOutput {
+    let mut result = CopyObjectResult { e_tag: etag_of(&attr), last_modified: time_of(modified), ..Default::default() };
     checksums::fill(fields!(result), &headers);
     CopyObjectOutput { copy_object_result: Some(result), ..Default::default() }
 }

@@ -6,11 +6,11 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use pando_client::internal::{UPLOADS_PREFIX, uid_of};
+use pando_client::internal::uid_of;
 use pando_client::{Client, Condition, Errno, FileKind, PutOptions};
 use pando_proto::mds::Attr;
 
-use super::{BUCKET_NAME_RULE, Bucket, Query, Store, is_bucket_name, is_directory_object};
+use super::{BUCKET_NAME_RULE, Bucket, Query, Store, is_bucket_name};
 use crate::error::{Code, Error, Result, if_present};
 
 /// The buckets as one user sees them.
@@ -29,7 +29,8 @@ impl Buckets {
         if !is_bucket_name(name) {
             return Err(Code::InvalidBucketName.because(BUCKET_NAME_RULE));
         }
-        Ok(Bucket { client: self.client.clone(), dir: self.store.root.join(name), memory: self.store.memory.clone() })
+        let Store { root, memory, completions } = self.store.clone();
+        Ok(Bucket { client: self.client.clone(), dir: root.join(name), memory, completions })
     }
 
     /// Returns the buckets to which the user has a right, by name.
@@ -115,37 +116,8 @@ impl Bucket {
         if !self.list(&Query::default(), 1).await?.is_empty() {
             return Err(not_empty());
         }
-        let dirs = self.directories().await?;
+        let tree = self.find_empty_tree("").await?.ok_or_else(not_empty)?;
         self.expire_uploads(Duration::ZERO).await?;
-        for dir in dirs.into_iter().rev() {
-            let Some(found) = self.stat(&dir).await? else { continue };
-            if is_directory_object(&found) && !dir.is_empty() {
-                return Err(not_empty());
-            }
-            match self.client.remove_dir_if(self.path(&dir), Condition::tagged(found.tag())).await {
-                Err(error) if matches!(error.errno(), Errno::ENOTEMPTY | Errno::ECANCELED) => return Err(not_empty()),
-                outcome => _ = if_present(outcome)?,
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns all directories, from the bucket down. Fails if there is anything else but uploads.
-    async fn directories(&self) -> Result<Vec<String>> {
-        let mut waiting = vec![String::new()];
-        let mut dirs = Vec::new();
-        while let Some(dir) = waiting.pop() {
-            let Some(mut listing) = if_present(self.client.read_dir(self.path(&dir)).await)? else { continue };
-            while let Some(entry) = listing.next_entry().await? {
-                let (FileKind::Directory, Ok(name)) = (entry.kind(), str::from_utf8(entry.name())) else {
-                    return Err(not_empty());
-                };
-                if !name.starts_with(UPLOADS_PREFIX) {
-                    waiting.push(format!("{dir}{name}/"));
-                }
-            }
-            dirs.push(dir);
-        }
-        Ok(dirs)
+        if self.remove_empty_tree(tree).await? { Ok(()) } else { Err(not_empty()) }
     }
 }

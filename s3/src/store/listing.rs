@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use pando_proto::mds::{Attr, DirEntry, FileKind, ReaddirRequest};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pando_proto::mds::{Attr, FileKind, ReaddirRequest, ReaddirResponse};
 use pando_proto::{MAX_NAME_BYTES, is_file_name};
 
 use super::names::{MAX_KEY_BYTES, is_hidden};
-use super::{Bucket, IMPLICIT, Key, is_directory_object};
+use super::{Bucket, Key, is_directory_object};
 use crate::error::{Code, Error, Result};
 
 /// No UTF-8 has this byte. So it sorts after all keys with the prefix before it.
@@ -19,6 +20,9 @@ const BEYOND: u8 = 0xff;
 const SPARE_ENTRIES: usize = if cfg!(test) { 0 } else { 16 };
 /// If the directories above hold more entries, a directory begins with a small page. A key can have 512 levels.
 const MAX_HELD_ENTRIES: usize = if cfg!(test) { 3 } else { 2048 };
+/// The search for a key below a common prefix enters so many directories. If there are more, the prefix is listed.
+const MAX_SEARCHED_DIRECTORIES: usize = if cfg!(test) { 16 } else { 256 };
+const PARALLEL_SEARCHES: usize = 32;
 
 /// The keys that a client asks for. An empty text means none.
 #[derive(Debug, Default)]
@@ -45,6 +49,15 @@ impl Query<'_> {
 pub(crate) struct Listed {
     pub key: String,
     pub attr: Option<Attr>,
+    /// As in an [`Object`](super::Object).
+    pub modified: i64,
+}
+
+/// An entry of a page that a walk has found.
+struct Candidate {
+    listed: Listed,
+    /// Set for a common prefix that may have no key. The search for one begins after this key.
+    search_after: Option<String>,
 }
 
 /// A directory on the way to the present key.
@@ -56,11 +69,14 @@ struct Level {
     /// The name after which the next page begins, unless no further name is needed.
     cursor: Option<Vec<u8>>,
     page_entries: usize,
+    /// The path time of its pages (R163).
+    path_time: i64,
 }
 
 impl Level {
-    fn hold(&mut self, entries: Vec<DirEntry>, name_prefix: &str) {
-        for entry in entries {
+    fn hold(&mut self, page: ReaddirResponse, name_prefix: &str) {
+        self.path_time = self.path_time.max(page.path_time);
+        for entry in page.entries {
             let Some(name) =
                 str::from_utf8(&entry.name).ok().filter(|it| it.starts_with(name_prefix) && !is_hidden(it))
             else {
@@ -80,28 +96,62 @@ struct Walk<'a> {
     query: &'a Query<'a>,
     /// Only greater keys are still wanted.
     place: Vec<u8>,
-    found: Vec<Listed>,
+    found: Vec<Candidate>,
     limit: usize,
+    /// The walk ends instead of entering more directories.
+    directories_left: usize,
 }
 
 impl Bucket {
     /// Returns the first `limit` objects and common prefixes of a query.
     pub async fn list(&self, query: &Query<'_>, limit: usize) -> Result<Vec<Listed>> {
-        let mut walk = Walk { bucket: self, query, place: query.place_after(query.after), found: Vec::new(), limit };
-        let top = &query.prefix[..query.prefix.rfind('/').map_or(0, |at| at + 1)];
-        if (top.is_empty() || Key::to_read(top).is_ok()) && walk.has_keys_below(query.prefix) {
-            walk.run(top).await?;
+        let mut listed = Vec::new();
+        let mut after = query.after.to_owned();
+        while listed.len() < limit {
+            let wanted = limit - listed.len();
+            let rest = Query { after: &after, ..*query };
+            let candidates = Walk::through(self, &rest, wanted, usize::MAX).await?.found;
+            let next = candidates.get(wanted - 1).map(|last| last.listed.key.clone());
+            let mut checked = stream::iter(candidates).map(|it| self.confirm(it)).buffered(PARALLEL_SEARCHES);
+            while let Some(confirmed) = checked.try_next().await? {
+                listed.extend(confirmed);
+            }
+            let Some(next) = next else { break };
+            after = next;
         }
-        if walk.found.is_empty()
+        if listed.is_empty()
             && let error @ Error { code: Code::NoSuchBucket, .. } = self.missing(Code::NoSuchKey).await
         {
             return Err(error);
         }
-        Ok(walk.found)
+        Ok(listed)
+    }
+
+    /// Returns a candidate, unless it is a common prefix without a key.
+    async fn confirm(&self, candidate: Candidate) -> Result<Option<Listed>> {
+        let Some(after) = &candidate.search_after else { return Ok(Some(candidate.listed)) };
+        let below = Query { prefix: &candidate.listed.key, delimiter: "", after };
+        let may_have_key = match Box::pin(Walk::through(self, &below, 1, MAX_SEARCHED_DIRECTORIES)).await {
+            Ok(walk) => !walk.found.is_empty() || walk.directories_left == 0,
+            Err(error) if error.code == Code::AccessDenied => true,
+            Err(error) => return Err(error),
+        };
+        Ok(may_have_key.then_some(candidate.listed))
     }
 }
 
-impl Walk<'_> {
+impl<'a> Walk<'a> {
+    /// Returns the finished walk for the first `limit` candidates of a query.
+    async fn through(bucket: &'a Bucket, query: &'a Query<'a>, limit: usize, directories_left: usize) -> Result<Self> {
+        let place = query.place_after(query.after);
+        let mut walk = Self { bucket, query, place, found: Vec::new(), limit, directories_left };
+        let top = &query.prefix[..query.prefix.rfind('/').map_or(0, |at| at + 1)];
+        if (top.is_empty() || Key::to_read(top).is_ok()) && walk.has_keys_below(query.prefix) {
+            walk.run(top).await?;
+        }
+        Ok(walk)
+    }
+
     fn is_due(&self, key: &str) -> bool {
         key.as_bytes() > &self.place[..]
     }
@@ -110,9 +160,9 @@ impl Walk<'_> {
         self.is_due(start) || self.place.strip_prefix(start.as_bytes()).is_some_and(|rest| rest != [BEYOND])
     }
 
-    fn add(&mut self, key: &str, attr: Option<Attr>) {
-        self.place = self.query.place_after(key);
-        self.found.push(Listed { key: key.to_owned(), attr });
+    fn add(&mut self, listed: Listed, search_after: Option<String>) {
+        self.place = self.query.place_after(&listed.key);
+        self.found.push(Candidate { listed, search_after });
     }
 
     async fn run(&mut self, top: &str) -> Result<()> {
@@ -120,20 +170,22 @@ impl Walk<'_> {
             && self.is_due(top)
             && let Some(attr) = self.bucket.stat(top).await?.filter(is_directory_object)
         {
-            self.add(top, Some(attr));
+            self.add(Listed { key: top.to_owned(), attr: Some(attr), modified: attr.ctime }, None);
         }
         let mut levels = vec![self.enter(top.to_owned()).await?];
         while self.found.len() < self.limit
+            && self.directories_left > 0
             && let Some(level) = levels.last_mut()
         {
             let Some((key, attr)) = self.next_in(level).await? else {
                 levels.pop();
                 continue;
             };
-            if let Some(mut below) = self.visit(key, attr).await? {
+            if let Some(mut below) = self.visit(key, attr, level.path_time).await? {
                 if levels.iter().map(|above| above.held.len()).sum::<usize>() > MAX_HELD_ENTRIES {
                     below.page_entries = SPARE_ENTRIES + 1;
                 }
+                self.directories_left -= 1;
                 levels.push(below);
             }
         }
@@ -141,25 +193,37 @@ impl Walk<'_> {
     }
 
     /// Lists an entry if it is due. Returns the directory that the walk has to enter.
-    async fn visit(&mut self, key: String, mut attr: Option<Attr>) -> Result<Option<Level>> {
+    async fn visit(&mut self, key: String, mut attr: Option<Attr>, path_time: i64) -> Result<Option<Level>> {
         let is_dir = key.ends_with('/');
-        // A killed gateway can leave a parent without its key.
-        let is_left_over = attr.is_some_and(|it| is_dir && it.digest == Some(IMPLICIT) && it.entries == 0);
-        if key.len() > MAX_KEY_BYTES || is_left_over || !(self.is_due(&key) || is_dir && self.has_keys_below(&key)) {
+        let is_object = |it: &Attr| if is_dir { is_directory_object(it) } else { it.kind() == FileKind::File };
+        let is_bare = attr.is_some_and(|it| !is_object(&it) && it.entries == 0);
+        if key.len() > MAX_KEY_BYTES || is_bare || !(self.is_due(&key) || is_dir && self.has_keys_below(&key)) {
             return Ok(None);
         }
         if let Some(group) = self.query.group_of(&key) {
-            self.add(group, None);
+            let search_after = match attr {
+                Some(attr) if is_object(&attr) => None,
+                // The prefix itself is no key, which saves the search a request.
+                Some(_) => Some(group.to_owned()),
+                None => Some(String::new()),
+            };
+            self.add(Listed { key: group.to_owned(), attr: None, modified: 0 }, search_after);
             return Ok(None);
         }
         if attr.is_none() {
-            // R15: only another subtree has the attributes.
-            attr = self.bucket.stat(&key).await?;
+            // R15: only another subtree has the attributes. The user may have no right there. A directory then fails the
+            // listing, because `sync --delete` would take it for empty.
+            attr = match self.bucket.stat(&key).await {
+                Err(error) if error.code == Code::AccessDenied && !is_dir => None,
+                found => found?,
+            };
         }
-        let is_object =
-            attr.is_some_and(|it| if is_dir { is_directory_object(&it) } else { it.kind() == FileKind::File });
-        if is_object && self.is_due(&key) {
-            self.add(&key, attr);
+        if let Some(object) = attr.filter(is_object)
+            && self.is_due(&key)
+        {
+            // The object of a directory has no bytes that another one could replace.
+            let modified = if is_dir { object.ctime } else { object.ctime.max(path_time) };
+            self.add(Listed { key: key.clone(), attr, modified }, None);
         }
         if is_dir && attr.is_some_and(|it| it.entries > 0) { self.enter(key).await.map(Some) } else { Ok(None) }
     }
@@ -182,10 +246,10 @@ impl Walk<'_> {
             .filter(|name| is_file_name(name) && name.starts_with(name_prefix.as_bytes()));
         let only_names = Vec::from_iter(earlier.map(Bytes::copy_from_slice));
         let page_entries = self.limit.saturating_sub(self.found.len()).max(1) + SPARE_ENTRIES;
-        let mut level = Level { dir, held: BTreeMap::new(), cursor: Some(cursor.to_vec()), page_entries };
+        let mut level = Level { dir, held: BTreeMap::new(), cursor: Some(cursor.to_vec()), page_entries, path_time: 0 };
         if !only_names.is_empty() {
             let page = self.bucket.read_page(&level.dir, ReaddirRequest { only_names, ..Default::default() }).await?;
-            level.hold(page.entries, name_prefix);
+            level.hold(page, name_prefix);
         }
         Ok(level)
     }
@@ -205,7 +269,7 @@ impl Walk<'_> {
             let last = page.entries.last().filter(|last| !page.end && last.name.starts_with(name_prefix.as_bytes()));
             level.cursor = last.map(|last| last.name.to_vec());
             level.page_entries = level.page_entries.saturating_mul(2);
-            level.hold(page.entries, name_prefix);
+            level.hold(page, name_prefix);
         }
         Ok(level.held.pop_first().map(|(name, attr)| (format!("{}{name}", level.dir), attr)))
     }

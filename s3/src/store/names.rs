@@ -35,7 +35,15 @@ pub(crate) fn is_bucket_name(name: &str) -> bool {
 }
 
 impl<'a> Key<'a> {
+    /// Checks the key of a read. One that no file can have is missing, so that a cache sees a miss and not an error.
     pub fn to_read(text: &'a str) -> Result<Self> {
+        Self::parse(text).map_err(|error| match error.code {
+            Code::AccessDenied => error,
+            _ => Code::NoSuchKey.because(error.message),
+        })
+    }
+
+    fn parse(text: &'a str) -> Result<Self> {
         for name in text.strip_suffix('/').unwrap_or(text).split('/') {
             if name.len() > MAX_NAME_BYTES || text.len() > MAX_KEY_BYTES {
                 return Err(
@@ -58,7 +66,7 @@ impl<'a> Key<'a> {
         if text.split('/').any(|name| name == SNAPSHOTS) {
             return Err(Code::AccessDenied.because("`.snapshots` is read-only: choose another key"));
         }
-        Self::to_read(text)
+        Self::parse(text)
     }
 
     pub fn is_directory(self) -> bool {

@@ -26,11 +26,24 @@ const PARALLEL_READS: usize = 3;
 pub(crate) struct Object {
     pub attr: Attr,
     pub headers: Headers,
+    /// The stored headers, with those that may describe an earlier content.
+    pub xattr: Bytes,
+    /// The time since which the key has had this file as it is (R163).
+    pub modified: i64,
 }
 
 impl Object {
-    pub(super) fn new(attr: Attr, xattr: &[u8]) -> Self {
-        Self { attr, headers: Headers::of_file(&attr, xattr) }
+    pub(super) fn new(attr: Attr, xattr: &Bytes) -> Self {
+        Self { attr, headers: Headers::of_file(&attr, xattr), xattr: xattr.clone(), modified: attr.ctime }
+    }
+
+    fn with_path_time(self, path_time: i64) -> Self {
+        Self { modified: self.modified.max(path_time), ..self }
+    }
+
+    /// Returns an object that the gateway has just written.
+    pub fn written(attr: Attr, headers: Headers) -> Self {
+        Self { attr, headers, xattr: Bytes::new(), modified: attr.ctime }
     }
 }
 
@@ -84,7 +97,9 @@ impl Bucket {
         let request =
             ReadFileRequest { caller, target: Some(target), no_follow: true, xattr: XATTR.into(), without_body: true };
         match self.or_missing(if_present(place.request(Op::ReadFile(request)).await)?).await? {
-            Answer::ReadFile(answer) => Ok(Object::new(answer.attr.ok_or_else(wrong_answer)?, &answer.xattr)),
+            Answer::ReadFile(answer) => {
+                Ok(Object::new(answer.attr.ok_or_else(wrong_answer)?, &answer.xattr).with_path_time(answer.path_time))
+            }
             _ => Err(wrong_answer()),
         }
     }
@@ -102,18 +117,24 @@ impl Bucket {
             *reserved = length.and_then(|length| self.memory.try_reserve(length).ok());
             if reserved.is_some() { range } else { 0..0 }
         };
-        match self.client.read_range_and_xattr(self.path(key.0), choose_whole, XATTR.as_bytes()).await {
+        let path_time = match self.client.read_range_and_xattr(self.path(key.0), choose_whole, XATTR.as_bytes()).await {
             // Others replace the file faster than it can be read without a handle.
-            Err(error) if error.reason() == Reason::StaleGeneration => drop(reserved),
+            Err(error) if error.reason() == Reason::StaleGeneration => {
+                drop(reserved);
+                Box::pin(self.find(key)).await?.modified
+            }
             read => {
                 let part = self.or_missing(if_present(read)?).await?;
                 if let Some(reserved) = reserved.into_inner() {
-                    let object = Object::new(*part.metadata.as_proto(), &part.xattr);
+                    let object = Object::new(*part.metadata.as_proto(), &part.xattr).with_path_time(part.path_time);
                     return Ok((object, Content::Whole(reserved.attach(part.data))));
                 }
+                part.path_time
             }
-        }
-        Box::pin(self.open(key, choose)).await
+        };
+        // After a rename in between, the time is too early. That only makes a client fetch the object again.
+        let (object, content) = Box::pin(self.open(key, choose)).await?;
+        Ok((object.with_path_time(path_time), content))
     }
 
     /// Returns the same as [`get`](Self::get) for the key of a file, but always through a handle.
@@ -128,11 +149,11 @@ impl Bucket {
 }
 
 impl OpenRange {
-    /// Fails if a mount has written to the file. The loss of its name is no such change.
+    /// Fails if a mount has written to the file. A rank of release 0.5 also gives it a new tag when it loses its name.
     async fn check_unchanged(&self) -> Result<()> {
         let now = *self.file.metadata().await?.as_proto();
         let facts = |it: &Attr| (it.digest, it.size, it.mtime);
-        let is_unchanged = now.digest.is_some() && now.digest == self.opened.digest
+        let is_unchanged = now.tag() == self.opened.tag()
             || facts(&now) == facts(&self.opened) && (now.ctime == self.opened.ctime || now.nlink != self.opened.nlink);
         if is_unchanged { Ok(()) } else { Err(Error::changing()) }
     }

@@ -21,7 +21,7 @@ async fn start() -> (LocalCluster, Bucket) {
     let options = Options { osds: 1, replicas: 1, metadata_pgs: 2, data_pgs: 2, ..Default::default() };
     let cluster = LocalCluster::start(options.memory()).await.unwrap();
     let client = Client::connect(&cluster.mon_addresses()).await.unwrap();
-    let store = Store { root: Path::new("/").into(), memory: Memory::new(32 << 20) };
+    let store = Store::new(Path::new("/"), Memory::new(32 << 20));
     let bucket = store.buckets_of(&client).unwrap().get("bucket").unwrap();
     bucket.create().await.unwrap();
     (cluster, bucket)
@@ -83,6 +83,13 @@ async fn r149_listings_equal_a_sorted_map_and_deletes_leave_nothing() {
                 keys.remove(&gone);
             }
         }
+        // Directories without keys, as a mount makes them, change no listing.
+        for _ in 0..if seed % 2 == 0 { 0 } else { 12 } {
+            let dir = text(dice, 6);
+            if Key::to_write(&dir).is_ok() {
+                let _in_conflict = bucket.client.create_dir_all(bucket.path(&dir)).await;
+            }
+        }
         let mut top = String::new();
         if seed % 4 == 3 {
             bucket.client.create_snapshot("/bucket", &format!("v{seed}")).await.unwrap();
@@ -92,8 +99,27 @@ async fn r149_listings_equal_a_sorted_map_and_deletes_leave_nothing() {
             check_listing(&bucket, &top, &keys, dice).await;
         }
         join_all(keys.iter().map(async |key| bucket.delete(Key(key), None).await.unwrap())).await;
+        if seed % 2 == 1 {
+            for name in bucket.read_page("", Default::default()).await.unwrap().entries {
+                let key = str::from_utf8(&name.name).unwrap();
+                put(&bucket, key).await.unwrap();
+                bucket.delete(Key(key), None).await.unwrap();
+            }
+        }
         assert_eq!(bucket.head().await.unwrap().entries, 0);
     }
+}
+
+#[tokio::test]
+async fn r149_the_search_for_a_key_below_a_prefix_is_bounded() {
+    let (_cluster, bucket) = start().await;
+    for (top, count) in [("few", 3), ("many", 20)] {
+        for number in 0..count {
+            bucket.client.create_dir_all(format!("/bucket/{top}/{number}/empty")).await.unwrap();
+        }
+    }
+    let listed = bucket.list(&Query { delimiter: "/", ..Query::default() }, 10).await.unwrap();
+    assert_eq!(Vec::from_iter(listed.into_iter().map(|it| it.key)), ["many/"]);
 }
 
 #[tokio::test]
@@ -211,7 +237,7 @@ async fn r149_no_sweep_changes_the_target_of_a_mirror_before_its_promotion() {
     for (top, below) in [("/0", ""), ("/1", "/root"), ("/2", "/root/bucket"), ("/3", "/root/bucket/d")] {
         let root = Path::new(top).join("root");
         client.create_dir_all(root.join("bucket/d")).await.unwrap();
-        let buckets = Store { root: root.into(), memory: first.memory.clone() }.buckets_of(client).unwrap();
+        let buckets = Store::new(&root, first.memory.clone()).buckets_of(client).unwrap();
         let bucket = buckets.get("bucket").unwrap();
         bucket.make_parents(Key("d/left/f")).await.unwrap();
         let upload = bucket.begin_upload(Key("f"), Headers::default()).await.unwrap();

@@ -1,6 +1,7 @@
 //! Uploads in parts (R150). `.pando-s3-UID/ID/` in the bucket has a file for each part.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,10 +10,14 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use pando_client::internal::{Node, UPLOADS_PREFIX, uid_of};
 use pando_client::{Condition, Digest, Errno};
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{Attr, DirEntry, FileKind, ReaddirRequest, SetAttrRequest};
+use pando_proto::mds::operation_result::Result as Answer;
+use pando_proto::mds::{Attr, DirEntry, FileKind, GetXattrRequest, ReaddirRequest, SetAttrRequest};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-use super::{Bucket, Content, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query, moment_before, next_after, now};
+use super::completions::CompletionLock;
+use super::{
+    Bucket, Content, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query, moment_before, next_after, now, wrong_answer,
+};
 use crate::error::{Code, Error, Result, if_present};
 use crate::headers::{Headers, XATTR};
 
@@ -23,10 +28,14 @@ const KEY_HEADER: &str = "key";
 const ID_HEADER: &str = "upload";
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 const PARALLEL_REMOVALS: usize = 16;
+/// The mask of access(2).
+const MAY_READ_AND_SEARCH: u32 = 5;
 
 /// An upload that has existed a moment ago.
-pub(crate) struct Upload<'a> {
-    bucket: &'a Bucket,
+pub(crate) struct Upload {
+    bucket: Bucket,
+    /// The directory of all uploads of its user, and its own.
+    uploads: String,
     dir: String,
     /// The headers for the object.
     pub headers: Headers,
@@ -48,7 +57,7 @@ fn key_in(headers: &Headers) -> Option<String> {
 
 fn named_object(entry: DirEntry) -> Option<(String, Object)> {
     let xattr = entry.details.iter().flat_map(|it| &it.xattrs).find(|it| it.name == XATTR);
-    let object = Object::new(entry.attr.unwrap_or_default(), xattr.map_or(&[], |it| &it.value));
+    let object = Object::new(entry.attr.unwrap_or_default(), &xattr.map(|it| it.value.clone()).unwrap_or_default());
     Some((String::from_utf8(entry.name.into()).ok()?, object))
 }
 
@@ -62,6 +71,18 @@ pub(super) async fn empty_part(upload: &pando_client::Dir, name: &str, listed: &
     let (caller, target) = part.caller_and_target();
     let request = SetAttrRequest { caller, target: Some(target), size: Some(0), ..Default::default() };
     let _ = part.request(Op::SetAttr(request)).await;
+}
+
+async fn is_upload(dir: &pando_client::Dir) -> Result<bool> {
+    let dir = Node::from(dir.clone());
+    let (caller, target) = dir.caller_and_target();
+    let request = GetXattrRequest { caller, target: Some(target), name: XATTR.into(), ..Default::default() };
+    match dir.request(Op::GetXattr(request)).await {
+        Ok(Answer::GetXattr(found)) => Ok(key_in(&Headers::decode(&found.value)).is_some()),
+        Ok(_) => Err(wrong_answer()),
+        Err(error) if matches!(error.errno(), Errno::ENODATA | Errno::ENOENT | Errno::ESTALE) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
 }
 
 impl Bucket {
@@ -125,16 +146,62 @@ impl Bucket {
         Err(Error::changing())
     }
 
-    pub async fn upload(&self, key: Key<'_>, id: &str) -> Result<Upload<'_>> {
-        let dir = format!("{}/{id}", self.own_uploads());
+    /// Returns an upload of this user.
+    pub async fn upload(&self, key: Key<'_>, id: &str) -> Result<Upload> {
+        match self.upload_in(self.own_uploads(), key, id).await? {
+            Some(upload) => Ok(upload),
+            None => Err(self.missing(Code::NoSuchUpload).await),
+        }
+    }
+
+    async fn upload_in(&self, uploads: String, key: Key<'_>, id: &str) -> Result<Option<Upload>> {
+        let dir = format!("{uploads}/{id}");
         let xattr = if is_id(id) { self.xattr_of(&dir).await? } else { None };
         let mut headers = Headers::decode(&xattr.unwrap_or_default());
         if key_in(&headers).as_deref() != Some(key.0) {
-            return Err(self.missing(Code::NoSuchUpload).await);
+            return Ok(None);
         }
         headers.0.remove(KEY_HEADER);
         headers.set(ID_HEADER, id);
-        Ok(Upload { bucket: self, dir, headers })
+        Ok(Some(Upload { bucket: self.clone(), uploads, dir, headers }))
+    }
+
+    /// Returns the directories with the uploads that this user may list and abort, each with the bucket that can enter it.
+    /// Root and the owner of the bucket have those of all users, because these count against the bucket's quota.
+    async fn managed_uploads(&self) -> Result<Vec<(Self, String)>> {
+        let mut managed = vec![(self.clone(), self.own_uploads())];
+        if ![0, self.head().await?.uid].contains(&uid_of(&self.client)) {
+            return Ok(managed);
+        }
+        let as_root = Self { client: self.client.as_user(0, 0, []), ..self.clone() };
+        let mut entries = self.entries("", UPLOADS_PREFIX);
+        while let Some((dir, _)) = entries.try_next().await?.filter(|(name, _)| name.starts_with(UPLOADS_PREFIX)) {
+            // R75: a squashed credential cannot act as root.
+            if dir != self.own_uploads() && as_root.may_enter(&dir).await? {
+                managed.push((as_root.clone(), dir));
+            }
+        }
+        Ok(managed)
+    }
+
+    async fn may_enter(&self, dir: &str) -> Result<bool> {
+        match self.client.access(self.path(dir), MAY_READ_AND_SEARCH).await {
+            Err(error) if error.errno() == Errno::EACCES => Ok(false),
+            outcome => Ok(if_present(outcome)?.is_some()),
+        }
+    }
+
+    /// Returns an upload that this user may list and abort.
+    pub async fn managed_upload(&self, key: Key<'_>, id: &str) -> Result<Upload> {
+        if let Some(own) = self.upload_in(self.own_uploads(), key, id).await? {
+            return Ok(own);
+        }
+        for (bucket, uploads) in self.managed_uploads().await? {
+            if let Some(upload) = bucket.upload_in(uploads, key, id).await? {
+                return Ok(upload);
+            }
+        }
+        Err(self.missing(Code::NoSuchUpload).await)
     }
 
     /// Returns the object of a key if this upload has made it.
@@ -152,10 +219,10 @@ impl Bucket {
         after_id: &str,
         limit: usize,
     ) -> Result<BTreeMap<(String, String), Option<Attr>>> {
-        self.head().await?;
+        let managed = self.managed_uploads().await?;
         let mut found = BTreeMap::new();
-        let dir = self.own_uploads();
-        let mut entries = self.entries(&dir, "");
+        let streams = Vec::from_iter(managed.iter().map(|(bucket, dir)| bucket.entries(dir, "")));
+        let mut entries = stream::iter(streams).flatten().boxed();
         while let Some((id, upload)) = entries.try_next().await? {
             let Some(key) = key_in(&upload.headers).filter(|key| key.starts_with(query.prefix)) else { continue };
             let is_later = *key > *query.after || key == query.after && !after_id.is_empty() && *id > *after_id;
@@ -211,9 +278,13 @@ impl Bucket {
     async fn remove_upload(&self, dir: &str) -> Result<()> {
         let client = &self.for_cleanup().client;
         let Some(upload) = &if_present(client.open_dir(self.path(dir)).await)? else { return Ok(()) };
+        // The caller may act as root, and the path may lead elsewhere by now. So the parts are removed through the handle.
+        if !is_upload(upload).await? {
+            return Ok(());
+        }
         let remove = |(name, part): (String, Object)| async move {
             empty_part(upload, &name, &part.attr).await;
-            if_present(client.remove_file(self.path(dir).join(name)).await).map(drop)
+            if_present(upload.remove_file(name).await).map(drop)
         };
         // Further parts may still arrive.
         for _ in 0..MAX_ATTEMPTS {
@@ -226,7 +297,11 @@ impl Bucket {
     }
 }
 
-impl Upload<'_> {
+impl Upload {
+    pub fn completion_lock(&self) -> Arc<CompletionLock> {
+        self.bucket.completions.lock_of(self.bucket.path(&self.dir))
+    }
+
     fn key_of(&self, number: u32) -> String {
         format!("{}/{number:05}", self.dir)
     }
@@ -264,6 +339,6 @@ impl Upload<'_> {
 
     pub async fn remove(&self) -> Result<()> {
         self.bucket.remove_upload(&self.dir).await?;
-        self.bucket.remove_if_empty(&self.bucket.own_uploads()).await.map(drop)
+        self.bucket.remove_if_empty(&self.uploads).await.map(drop)
     }
 }

@@ -55,7 +55,11 @@ impl Bucket {
                     Box::pin(self.make_parents(key)).await
                 }
                 Errno::EEXIST | Errno::ECANCELED if key.is_directory() => Ok(()),
-                Errno::EISDIR if Box::pin(self.for_cleanup().prune(key.0)).await => Ok(()),
+                Errno::EISDIR if needs_object => Err(self.missing(Code::NoSuchKey).await),
+                Errno::EISDIR => match Box::pin(self.clear_name(key.0)).await {
+                    Ok(false) => Err(error.into()),
+                    cleared => cleared.map(drop),
+                },
                 _ => Err(error.into()),
             };
             if let Err(error) = prepared {
@@ -67,6 +71,18 @@ impl Bucket {
             Box::pin(self.for_cleanup().prune_each(&key.parents())).await;
         }
         Err(failure)
+    }
+
+    /// Fails if the file of a key breaks a condition now. A long copy could report that only in an answer with the status 200.
+    pub async fn precheck(&self, key: Key<'_>, condition: Option<Condition>) -> Result<()> {
+        if condition.is_some()
+            && let Some(found) = self.stat(key.0).await?
+            && found.kind() == FileKind::File
+            && !holds_for(condition, &found)
+        {
+            return Err(Error::failed_condition());
+        }
+        Ok(())
     }
 
     /// Returns true if the user may change the file of a key in place.
@@ -103,7 +119,7 @@ impl Bucket {
         let stamp = stamp_of(&touched);
         headers.0.extend(object.headers.0.into_iter().filter(|(name, _)| !is_of_client(name)));
         file.set_xattr(XATTR, headers.to_xattr(stamp), XattrMode::Set).await?;
-        Ok(Object { attr: *file.metadata().await?.as_proto(), headers })
+        Ok(Object::written(*file.metadata().await?.as_proto(), headers))
     }
 
     /// Tries to make a directory an object. For a client, the key is absent while the directory is only a prefix.
