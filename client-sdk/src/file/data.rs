@@ -295,8 +295,7 @@ impl OpenFile {
         // caller writes again.
         let report = self.size_report(&placement, data, end);
         let is_taken = if closes { self.report_and_close(report).await? } else { self.report(report).await? };
-        self.end_change();
-        Ok(is_taken)
+        Ok(self.end_change(is_taken))
     }
 
     /// Notes that bytes in objects may change from now on. The close tells the owner if no report has followed (R148).
@@ -304,9 +303,10 @@ impl OpenFile {
         self.state.lock().unreported += 1;
     }
 
-    /// Notes that the owner has answered the report of a change.
-    pub(super) fn end_change(&self) {
-        self.state.lock().unreported -= 1;
+    /// Notes whether the owner has taken the report of a change, and returns that.
+    pub(super) fn end_change(&self, is_taken: bool) -> bool {
+        self.state.lock().unreported -= u64::from(is_taken);
+        is_taken
     }
 
     pub(super) fn size_report(&self, placement: &Placement, data: &Bytes, end: u64) -> SizeReport {

@@ -108,8 +108,7 @@ impl OpenFile {
         }
         // The report of an empty write sets the times, and keeps the size.
         let is_taken = self.report(self.size_report(&placement, &bytes::Bytes::new(), 0)).await?;
-        self.end_change();
-        Ok(is_taken)
+        Ok(self.end_change(is_taken))
     }
 
     /// Gets the present size and placement from the owner. Returns EISDIR for a directory.
