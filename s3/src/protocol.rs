@@ -62,6 +62,8 @@ struct Exchange {
     is_copying: AtomicBool,
     /// The copy continues if the client leaves.
     must_finish: AtomicBool,
+    /// The client has left such a copy.
+    is_abandoned: AtomicBool,
     /// The part of the body that nobody has read.
     unread: Mutex<Option<Incoming>>,
     document: Mutex<Document>,

@@ -19,7 +19,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use pando_client::internal::{Node, RemovalPurpose, removing_for};
-use pando_client::{Client, Digest};
+use pando_client::{Client, Digest, Errno};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{Attr, FileKind, ReaddirRequest, ReaddirResponse};
@@ -38,6 +38,8 @@ use crate::memory::Memory;
 const IMPLICIT: Digest = Digest::IMPLICIT;
 /// So often a call begins again while others change its key or its directories.
 const MAX_ATTEMPTS: usize = 100;
+/// The mask of access(2).
+const MAY_READ_AND_SEARCH: u32 = 5;
 
 /// The things that all users of a gateway share.
 #[derive(Clone)]
@@ -105,6 +107,14 @@ impl Bucket {
         Ok(if_present(self.client.symlink_metadata(self.path(key)).await)?.map(|found| *found.as_proto()))
     }
 
+    /// Returns true if the user may read and search a directory.
+    async fn may_enter(&self, dir: &str) -> Result<bool> {
+        match self.client.access(self.path(dir), MAY_READ_AND_SEARCH).await {
+            Err(error) if error.errno() == Errno::EACCES => Ok(false),
+            outcome => Ok(if_present(outcome)?.is_some()),
+        }
+    }
+
     /// Returns the attributes of the bucket's directory.
     pub async fn head(&self) -> Result<Attr> {
         let found = self.stat("").await?.filter(|attr| attr.kind() == FileKind::Directory);
@@ -125,9 +135,12 @@ impl Bucket {
         self.send_readdir(dir, ReaddirRequest { want_attrs: true, ..request }).await
     }
 
-    /// Reads a page of a directory. A missing directory is empty.
     async fn send_readdir(&self, dir: &str, request: ReaddirRequest) -> Result<ReaddirResponse> {
-        let place = Node::at(&self.client, &self.path(dir))?;
+        Self::page_of(&Node::at(&self.client, &self.path(dir))?, request).await
+    }
+
+    /// Reads a page of a directory. A missing directory is empty.
+    async fn page_of(place: &Node, request: ReaddirRequest) -> Result<ReaddirResponse> {
         let (caller, target) = place.caller_and_target();
         let request = ReaddirRequest { caller, target: Some(target), ..request };
         match if_present(place.request(Op::Readdir(request)).await)? {

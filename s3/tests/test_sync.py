@@ -190,4 +190,10 @@ def test_a_foreign_file_is_left_out_but_a_foreign_directory_fails_a_listing(clus
     assert prefixes(team) == ["private/"]
     with refused("AccessDenied"):
         team.listed()
+    (bucket.dir / "private/d").rmdir()
+    (bucket.dir / "private/f").touch()
+    (bucket.dir / "private").chmod(0o744)
+    assert prefixes(team) == ["private/"]
+    with refused("AccessDenied"):
+        team.listed()
     shutil.rmtree(outside)

@@ -212,8 +212,7 @@ def test_root_and_the_owner_of_a_bucket_list_and_abort_all_uploads(cluster, gate
         assert not os.listdir(bucket.dir)
 
 
-def test_a_completion_survives_the_loss_of_its_connection(gateway, bucket):
-    data = os.urandom(8 * MIB)
+def abandon_completion(gateway, bucket, data):
     upload = {"Key": "f", "UploadId": bucket.create_multipart_upload(Key="f")["UploadId"]}
     parts = [{"PartNumber": n, "ETag": bucket.upload_part(PartNumber=n, Body=data, **upload)["ETag"]} for n in range(1, 17)]
     listed = "".join("<Part><PartNumber>{PartNumber}</PartNumber><ETag>{ETag}</ETag></Part>".format(**it) for it in parts)
@@ -222,6 +221,20 @@ def test_a_completion_survives_the_loss_of_its_connection(gateway, bucket):
     connection = gateway.begin("POST", f"/{bucket.name}/f?uploadId={upload['UploadId']}", body)
     wait_for(lambda: gateway.metric("free_budget_bytes") < idle or bucket.listed(), pause=0.005)
     connection.close()
+    return upload | {"MultipartUpload": {"Parts": parts}}, idle
+
+
+def test_a_completion_survives_the_loss_of_its_connection(gateway, bucket):
+    data = os.urandom(8 * MIB)
+    completion, _ = abandon_completion(gateway, bucket, data)
     wait_for(lambda: os.listdir(bucket.dir) == ["f"])
-    assert bucket.complete_multipart_upload(MultipartUpload={"Parts": parts}, **upload)["ETag"].endswith('-16"')
+    assert bucket.complete_multipart_upload(**completion)["ETag"].endswith('-16"')
     assert bucket.get("f") == data * 16
+
+
+def test_an_abandoned_completion_replaces_no_newer_object(gateway, bucket):
+    _, idle = abandon_completion(gateway, bucket, bytes(8 * MIB))
+    bucket.put("f", b"newer")
+    # The copy holds memory until its end, but for short moments.
+    wait_for(lambda: all(gateway.metric("free_budget_bytes") == idle for _ in range(50)))
+    assert bucket.head_object(Key="f")["ContentLength"] == 5

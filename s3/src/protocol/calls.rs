@@ -54,6 +54,11 @@ impl Call {
         self.exchange.must_finish.store(true, Relaxed);
     }
 
+    /// Returns true if the call has outlived its connection.
+    pub fn is_abandoned(&self) -> bool {
+        self.exchange.is_abandoned.load(Relaxed)
+    }
+
     fn end<T>(self, outcome: Result<T>) -> S3Result<S3Response<T>> {
         match outcome {
             Ok(output) => Ok(S3Response::with_headers(output, self.answer_headers)),

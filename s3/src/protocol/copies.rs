@@ -48,6 +48,7 @@ impl Drop for Running {
             && !std::thread::panicking()
             && let Some(work) = self.work.take()
         {
+            self.exchange.is_abandoned.store(true, Relaxed);
             pando_rpc::spawn(work.map(drop));
         }
     }

@@ -232,6 +232,7 @@ async fn assemble(
     }
 
     bucket.precheck(key, condition).await?;
+    let unchanged = bucket.present_state(key).await;
     let mut draft = bucket.draft(key, size).await?;
     let mut full = Summer::new(algorithm.filter(|_| !is_composite));
     call.begin_copy();
@@ -241,6 +242,9 @@ async fn assemble(
             .await?;
     }
     full.finish(expected, None, &mut headers)?;
+    draft.await_writes(0).await?;
+    // A client that has given up may have put a newer object since.
+    let condition = if call.is_abandoned() { condition.or(unchanged) } else { condition };
     Ok(Object::written(bucket.put(key, draft, (digest, &headers), condition).await?, headers))
 }
 

@@ -91,7 +91,7 @@ impl Draft {
     }
 
     /// Waits until at most so many writes are left.
-    pub(super) async fn await_writes(&mut self, left: usize) -> Result<()> {
+    pub async fn await_writes(&mut self, left: usize) -> Result<()> {
         while self.writes.len() > left
             && let Some(outcome) = self.writes.join_next().await
         {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use pando_proto::mds::{Attr, FileKind, ReaddirRequest, ReaddirResponse};
 use pando_proto::{MAX_NAME_BYTES, is_file_name};
 
@@ -20,8 +20,8 @@ const BEYOND: u8 = 0xff;
 const SPARE_ENTRIES: usize = if cfg!(test) { 0 } else { 16 };
 /// If the directories above hold more entries, a directory begins with a small page. A key can have 512 levels.
 const MAX_HELD_ENTRIES: usize = if cfg!(test) { 3 } else { 2048 };
-/// The search for a key below a common prefix enters so many directories. If there are more, the prefix is listed.
-const MAX_SEARCHED_DIRECTORIES: usize = if cfg!(test) { 16 } else { 256 };
+/// The search for a key below a common prefix reads so many pages of directories. If there are more, the prefix is listed.
+const MAX_SEARCHED_PAGES: usize = if cfg!(test) { 16 } else { 256 };
 const PARALLEL_SEARCHES: usize = 32;
 
 /// The keys that a client asks for. An empty text means none.
@@ -98,8 +98,8 @@ struct Walk<'a> {
     place: Vec<u8>,
     found: Vec<Candidate>,
     limit: usize,
-    /// The walk ends instead of entering more directories.
-    directories_left: usize,
+    /// The walk ends instead of reading more pages.
+    pages_left: usize,
 }
 
 impl Bucket {
@@ -113,7 +113,7 @@ impl Bucket {
             let candidates = Walk::through(self, &rest, wanted, usize::MAX).await?.found;
             let next = candidates.get(wanted - 1).map(|last| last.listed.key.clone());
             let mut checked = stream::iter(candidates).map(|it| self.confirm(it)).buffered(PARALLEL_SEARCHES);
-            while let Some(confirmed) = checked.try_next().await? {
+            while let Some(confirmed) = checked.next().await {
                 listed.extend(confirmed);
             }
             let Some(next) = next else { break };
@@ -128,23 +128,21 @@ impl Bucket {
     }
 
     /// Returns a candidate, unless it is a common prefix without a key.
-    async fn confirm(&self, candidate: Candidate) -> Result<Option<Listed>> {
-        let Some(after) = &candidate.search_after else { return Ok(Some(candidate.listed)) };
+    async fn confirm(&self, candidate: Candidate) -> Option<Listed> {
+        let Some(after) = &candidate.search_after else { return Some(candidate.listed) };
         let below = Query { prefix: &candidate.listed.key, delimiter: "", after };
-        let may_have_key = match Box::pin(Walk::through(self, &below, 1, MAX_SEARCHED_DIRECTORIES)).await {
-            Ok(walk) => !walk.found.is_empty() || walk.directories_left == 0,
-            Err(error) if error.code == Code::AccessDenied => true,
-            Err(error) => return Err(error),
-        };
-        Ok(may_have_key.then_some(candidate.listed))
+        // After a failure, the listing of the prefix itself will tell the cause.
+        let search = Box::pin(Walk::through(self, &below, 1, MAX_SEARCHED_PAGES)).await;
+        let may_have_key = !search.is_ok_and(|walk| walk.found.is_empty() && walk.pages_left > 0);
+        may_have_key.then_some(candidate.listed)
     }
 }
 
 impl<'a> Walk<'a> {
     /// Returns the finished walk for the first `limit` candidates of a query.
-    async fn through(bucket: &'a Bucket, query: &'a Query<'a>, limit: usize, directories_left: usize) -> Result<Self> {
+    async fn through(bucket: &'a Bucket, query: &'a Query<'a>, limit: usize, pages_left: usize) -> Result<Self> {
         let place = query.place_after(query.after);
-        let mut walk = Self { bucket, query, place, found: Vec::new(), limit, directories_left };
+        let mut walk = Self { bucket, query, place, found: Vec::new(), limit, pages_left };
         let top = &query.prefix[..query.prefix.rfind('/').map_or(0, |at| at + 1)];
         if (top.is_empty() || Key::to_read(top).is_ok()) && walk.has_keys_below(query.prefix) {
             walk.run(top).await?;
@@ -174,7 +172,7 @@ impl<'a> Walk<'a> {
         }
         let mut levels = vec![self.enter(top.to_owned()).await?];
         while self.found.len() < self.limit
-            && self.directories_left > 0
+            && self.pages_left > 0
             && let Some(level) = levels.last_mut()
         {
             let Some((key, attr)) = self.next_in(level).await? else {
@@ -185,7 +183,6 @@ impl<'a> Walk<'a> {
                 if levels.iter().map(|above| above.held.len()).sum::<usize>() > MAX_HELD_ENTRIES {
                     below.page_entries = SPARE_ENTRIES + 1;
                 }
-                self.directories_left -= 1;
                 levels.push(below);
             }
         }
@@ -214,7 +211,11 @@ impl<'a> Walk<'a> {
             // R15: only another subtree has the attributes. The user may have no right there. A directory then fails the
             // listing, because `sync --delete` would take it for empty.
             attr = match self.bucket.stat(&key).await {
-                Err(error) if error.code == Code::AccessDenied && !is_dir => None,
+                Err(error) if error.code == Code::AccessDenied && !is_dir => {
+                    // Without search permission, no file of a directory has attributes.
+                    let dir = key.rsplit_once('/').map_or("", |(dir, _)| dir);
+                    if self.bucket.may_enter(dir).await? { None } else { return Err(error) }
+                }
                 found => found?,
             };
         }
@@ -229,7 +230,7 @@ impl<'a> Walk<'a> {
     }
 
     /// Returns the start that the names in a directory need.
-    fn name_prefix(&self, dir: &str) -> &str {
+    fn name_prefix(&self, dir: &str) -> &'a str {
         self.query.prefix.strip_prefix(dir).unwrap_or_default()
     }
 
@@ -255,9 +256,10 @@ impl<'a> Walk<'a> {
     }
 
     /// Returns the next entry of a directory, with its key.
-    async fn next_in(&self, level: &mut Level) -> Result<Option<(String, Option<Attr>)>> {
+    async fn next_in(&mut self, level: &mut Level) -> Result<Option<(String, Option<Attr>)>> {
         let name_prefix = self.name_prefix(&level.dir);
         while let Some(cursor) = level.cursor.as_deref()
+            && self.pages_left > 0
             && level.held.keys().next().is_none_or(|first| first.as_bytes() > cursor)
         {
             // The names of a common prefix that is listed already are skipped.
@@ -266,6 +268,7 @@ impl<'a> Walk<'a> {
             let after = Bytes::copy_from_slice(&after[..after.len().min(MAX_NAME_BYTES)]);
             let limit = level.page_entries.try_into().unwrap_or(u32::MAX);
             let page = self.bucket.read_page(&level.dir, ReaddirRequest { after, limit, ..Default::default() }).await?;
+            self.pages_left -= 1;
             let last = page.entries.last().filter(|last| !page.end && last.name.starts_with(name_prefix.as_bytes()));
             level.cursor = last.map(|last| last.name.to_vec());
             level.page_entries = level.page_entries.saturating_mul(2);

@@ -28,8 +28,6 @@ const KEY_HEADER: &str = "key";
 const ID_HEADER: &str = "upload";
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 const PARALLEL_REMOVALS: usize = 16;
-/// The mask of access(2).
-const MAY_READ_AND_SEARCH: u32 = 5;
 
 /// An upload that has existed a moment ago.
 pub(crate) struct Upload {
@@ -184,13 +182,6 @@ impl Bucket {
         Ok(managed)
     }
 
-    async fn may_enter(&self, dir: &str) -> Result<bool> {
-        match self.client.access(self.path(dir), MAY_READ_AND_SEARCH).await {
-            Err(error) if error.errno() == Errno::EACCES => Ok(false),
-            outcome => Ok(if_present(outcome)?.is_some()),
-        }
-    }
-
     /// Returns an upload that this user may list and abort.
     pub async fn managed_upload(&self, key: Key<'_>, id: &str) -> Result<Upload> {
         if let Some(own) = self.upload_in(self.own_uploads(), key, id).await? {
@@ -278,17 +269,25 @@ impl Bucket {
     async fn remove_upload(&self, dir: &str) -> Result<()> {
         let client = &self.for_cleanup().client;
         let Some(upload) = &if_present(client.open_dir(self.path(dir)).await)? else { return Ok(()) };
-        // The caller may act as root, and the path may lead elsewhere by now. So the parts are removed through the handle.
+        // The caller may act as root, and the path may lead elsewhere by now. So the parts are listed and removed through the handle.
         if !is_upload(upload).await? {
             return Ok(());
         }
-        let remove = |(name, part): (String, Object)| async move {
-            empty_part(upload, &name, &part.attr).await;
+        let remove = |entry: DirEntry| async move {
+            let Ok(name) = str::from_utf8(&entry.name) else { return Ok(()) };
+            empty_part(upload, name, &entry.attr.unwrap_or_default()).await;
             if_present(upload.remove_file(name).await).map(drop)
         };
+        let place = Node::from(upload.clone());
         // Further parts may still arrive.
         for _ in 0..MAX_ATTEMPTS {
-            self.entries(dir, "").try_for_each_concurrent(PARALLEL_REMOVALS, remove).await?;
+            let mut next = Some(Bytes::new());
+            while let Some(after) = next {
+                let request = ReaddirRequest { after, want_attrs: true, ..Default::default() };
+                let page = Self::page_of(&place, request).await?;
+                next = next_after(&page);
+                stream::iter(page.entries).map(Ok).try_for_each_concurrent(PARALLEL_REMOVALS, remove).await?;
+            }
             if self.remove_if_empty(dir).await? {
                 return Ok(());
             }

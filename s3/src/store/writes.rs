@@ -85,6 +85,12 @@ impl Bucket {
         Ok(())
     }
 
+    /// Returns the condition that a key is still as it is now, if the user can know that.
+    pub async fn present_state(&self, key: Key<'_>) -> Option<Condition> {
+        let found = self.stat(key.0).await.ok()?.filter(|attr| attr.kind() != FileKind::Directory);
+        Some(found.map_or(Condition::ABSENT, |attr| Condition::tagged(attr.tag())))
+    }
+
     /// Returns true if the user may change the file of a key in place.
     pub async fn may_write(&self, key: Key<'_>) -> Result<bool> {
         match self.client.access(self.path(key.0), MAY_WRITE).await {
