@@ -121,7 +121,7 @@ impl Model {
         }
         // A program keeps its privileges only in an exact copy by root, or if they are those of the caller.
         let is_own = uid == node.uid && (node.mode & 0o2000 == 0 || uid == node.gid);
-        if !is_dir && (takes_over || uid != 0 && !is_own) {
+        if !is_dir && (takes_over || uid != 0) && !is_own {
             node.mode &= if node.mode & 0o010 == 0 { !0o4000 } else { !0o6000 };
         }
         node.taker = if takes_over || uid != 0 { Some((uid, false)) } else { node.taker.map(|(uid, _)| (uid, true)) };
