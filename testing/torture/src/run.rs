@@ -7,7 +7,7 @@ use std::process::{ChildStdin, ChildStdout};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
-use loadgen_harness::leftovers::Program;
+use loadgen_harness::leftovers::{Program, run_tool};
 use loadgen_harness::measure::rate;
 use loadgen_harness::report::Report;
 use parking_lot::{Mutex, MutexGuard};
@@ -264,6 +264,8 @@ impl<'a> Run<'a> {
         if let Some(impact) = fault.impact() {
             self.shared.lock().begin_impact(impact);
         }
+        let absent_client =
+            if let Fault::CutOff(client) | Fault::PauseMount(client) = fault { Some(client) } else { None };
         let moves_copies = matches!(fault, Fault::DiskReplaced(_) | Fault::OsdAdded(_));
         self.active_fault = Some(ActiveFault::begin(fault, &mut self.cluster)?);
         self.shared.announce(&description);
@@ -278,6 +280,9 @@ impl<'a> Run<'a> {
         self.shared.lock().end_impact(self.shared.now());
         self.shared.log("the fault has ended");
         self.wait_for_recovery(moves_copies)?;
+        if let Some(mount) = absent_client.and_then(|client| self.cluster.mount_points().into_iter().nth(client)) {
+            self.wait_for_session(&mount)?;
+        }
         distribute_directories().map_err(|error| self.fail("move of the subtrees", "success", format!("{error:#}")))
     }
 
@@ -302,6 +307,20 @@ impl<'a> Run<'a> {
             let next = self.shared.now() + STATUS_INTERVAL;
             self.wait_until(|run| run.shared.now() >= next)?;
         }
+    }
+
+    /// Waits until a mount that was away has a session. Calls fail with EIO at the moment when it learns that its last one has ended.
+    fn wait_for_session(&mut self, mount: &Path) -> Result<(), Abort> {
+        let deadline = self.shared.now() + self.options.stall_limit;
+        let seconds = self.options.stall_limit.as_secs().to_string();
+        while let Err(error) = run_tool(child_command("timeout", None).args([&seconds, "ls"]).arg(mount)) {
+            if self.shared.now() > deadline {
+                return Err(self.fail("return of a mount", "a new session", format!("{error:#}")));
+            }
+            let next = self.shared.now() + STATUS_INTERVAL;
+            self.wait_until(|run| run.shared.now() >= next)?;
+        }
+        Ok(())
     }
 
     fn end_load(&mut self) -> Result<(), Abort> {
