@@ -126,6 +126,8 @@ def test_only_a_file_from_a_mount_gets_its_type_from_its_name(gateway, bucket):
     assert gateway.call("PUT", f"/{bucket.name}/put.html", b"x") == b""
     types = [bucket.get_object(Key=key)["ContentType"] for key in ["report.HTML", "plot.svg", "README", "put.html"]]
     assert types == ["text/html", "image/svg+xml", "application/octet-stream", "application/octet-stream"]
+    bucket.copy_object(Key="published", CopySource=f"{bucket.name}/report.HTML")
+    assert bucket.head_object(Key="published")["ContentType"] == "text/html"
 
 
 def test_a_prefix_is_listed_only_if_it_has_a_key(cluster, bucket):

@@ -33,7 +33,7 @@ const UNSUPPORTED: [&str; 9] = [
 ];
 
 pub(super) fn unsigned() -> Error {
-    Code::AccessDenied.because("each request needs a signature: give the client a key of `pando s3 key add`")
+    Code::AccessDenied.because("this request needs a signature: give the client a key of `pando s3 key add`")
 }
 
 pub(super) fn unsupported(what: &str) -> Error {

@@ -47,10 +47,10 @@ fn chosen(range: Option<Range>, size: u64) -> Option<ops::Range<u64>> {
     range.map_or(Some(0..size), |range| range.check(size).ok().filter(|range| !range.is_empty()))
 }
 
-/// Returns the type of an object that has no stored one. A file from a mount gets it from its name.
-fn default_type(key: &str, object: &Object) -> &'static str {
-    let by_name = if object.attr.digest.is_none() { mime_guess::from_path(key).first_raw() } else { None };
-    by_name.unwrap_or("application/octet-stream")
+/// Returns the type that its name gives to a file from a mount, unless it has a stored one.
+fn type_by_name(key: &str, object: &Object) -> Option<&'static str> {
+    let lacks_type = object.attr.digest.is_none() && object.headers.get("content-type").is_none();
+    if lacks_type { mime_guess::from_path(key).first_raw() } else { None }
 }
 
 /// Checks the conditions of a GET or HEAD, and gives the answer the headers of the object.
@@ -81,7 +81,7 @@ fn describe(call: &mut Call, key: &str, object: &Object, range: Option<Range>, p
     };
     call.answer_with("accept-ranges", "bytes");
     call.answer_with("content-length", &(end - start).to_string());
-    call.answer_with("content-type", default_type(key, object));
+    call.answer_with("content-type", type_by_name(key, object).unwrap_or("application/octet-stream"));
     if range.is_some() {
         call.answer_with("content-range", &format!("bytes {start}-{}/{size}", end - 1));
     } else if call.header("x-amz-checksum-mode").is_some()
@@ -174,14 +174,17 @@ fn check_version(version: Option<&str>) -> Result<()> {
 
 /// Opens the source of a copy, and checks its conditions.
 pub(super) async fn open_source(call: &Call, source: &CopySource, range: Option<Range>) -> Result<(Object, Content)> {
-    let CopySource::Bucket { bucket, key, version_id } = source else {
+    let CopySource::Bucket { bucket, key: name, version_id } = source else {
         return Err(unsupported("an ARN as the source"));
     };
     check_version(version_id.as_deref())?;
     let bucket = call.buckets.get(bucket)?;
-    let key = Key::to_read(key)?;
+    let key = Key::to_read(name)?;
     let mut found = bucket.get(key, &|size| chosen(range, size).unwrap_or_default()).await?;
     hashes::recover_encoding(&bucket, key, &mut found.0).await?;
+    if let Some(by_name) = type_by_name(name, &found.0) {
+        found.0.headers.set("content-type", by_name);
+    }
     if conditions::is_modified(call, "x-amz-copy-source-", &found.0)? {
         Ok(found)
     } else {
