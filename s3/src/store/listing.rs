@@ -49,7 +49,7 @@ impl Query<'_> {
 pub(crate) struct Listed {
     pub key: String,
     pub attr: Option<Attr>,
-    /// As in an [`Object`](super::Object).
+    /// The time since which the key has had its file (R163).
     pub modified: i64,
 }
 

@@ -71,8 +71,8 @@ impl<'a, 'b> SnapshotTree<'a, 'b> {
     /// Returns the tree of a directory that has this inode now.
     pub fn new(request: &'a mut Request, context: &'a mut ReadContext<'b>, dir: &Inode) -> Self {
         let way = vec![(Bytes::from_static(DIRECTORY.as_bytes()), Shown::list_of(request.root, dir))];
-        let (places, listed) = (Places::new(context.map), FxHashMap::default());
-        Self { places, request, context, way, listed, entered: None, path_time: dir.placed_at }
+        let places = Places::new(context.map);
+        Self { places, request, context, way, listed: FxHashMap::default(), entered: None, path_time: dir.placed_at }
     }
 
     /// Returns the position of an inode in the way. The resolver names only inodes that it has passed.

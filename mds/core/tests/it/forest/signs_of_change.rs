@@ -8,7 +8,7 @@ use super::Forest;
 use super::reads::Source;
 use crate::model::{Id, ROOT};
 
-/// What the reads of a history have seen.
+/// The tags and the contents that the reads of a history have seen.
 #[derive(Default)]
 pub struct SeenFiles {
     bytes_by_tag: BTreeMap<u128, Vec<u8>>,
