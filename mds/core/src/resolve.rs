@@ -8,7 +8,7 @@ use pando_proto::{Errno, Ino, MAX_NAME_BYTES, SubtreeId};
 use smallvec::{SmallVec, smallvec};
 use std::sync::Arc;
 
-pub(crate) use self::tree::{Tree, checked_target};
+pub(crate) use self::tree::{Tree, checked_target, cross};
 use crate::api::Crossing;
 use crate::inode::{Dentry, Inode, is_dir, is_primary};
 use crate::interrupt::{Interrupt, OpResult};
@@ -340,7 +340,8 @@ pub(crate) fn resolve_pair<T>(
 fn cross_to_name(view: &mut View<'_>, target: u32, entry: &Entry) -> Interrupt {
     let path = if entry.slash { [&entry.name[..], b"/"].concat().into() } else { entry.name.clone() };
     let subtree = view.ns.config.subtree;
-    view.cross(Crossing { target, subtree, base: entry.dir, path, consumed: 0, path_time: 0 })
+    view.crossings.push(Crossing { target, subtree, base: entry.dir, path, consumed: 0, path_time: 0 });
+    Interrupt::Cross
 }
 
 /// Continues in the subtree of the first target. The second target is resolved here as far as possible, for the other

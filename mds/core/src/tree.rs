@@ -3,7 +3,7 @@
 use pando_proto::{Errno, Ino, SubtreeId};
 use smallvec::SmallVec;
 
-use crate::api::{Crossing, Fetch};
+use crate::api::Fetch;
 use crate::inode::{Inode, is_dir};
 use crate::interrupt::{Interrupt, OpResult, lost};
 use crate::records::Key;
@@ -24,16 +24,9 @@ impl View<'_> {
         tree.index.roots.get(&ino).copied().filter(|subtree| *subtree != tree.subtree)
     }
 
-    /// Records that a target continues in another subtree.
-    pub fn cross(&mut self, crossing: Crossing) -> Interrupt {
-        self.crossings.push(crossing);
-        Interrupt::Cross
-    }
-
     /// Records that the target is this inode of another subtree.
     pub fn cross_to_inode(&mut self, subtree: SubtreeId, base: Ino) -> Interrupt {
-        let Self { target, path_time, .. } = *self;
-        self.cross(Crossing { target, subtree, base, path: Default::default(), consumed: 0, path_time })
+        crate::resolve::cross(self, subtree, base, &[], false)
     }
 
     /// Finds the subtree to which an inode belongs. `None` means this subtree (R15).

@@ -51,8 +51,6 @@ pub(crate) struct View<'a> {
     pub missing: SmallVec<[Fetch; 2]>,
     /// Number of the request's target that is being resolved.
     pub target: u32,
-    /// The last time at which a directory on its path so far was placed (R163).
-    pub path_time: i64,
     /// Targets that continue in other subtrees.
     pub crossings: Crossings,
     /// Inodes in memory that belong to other subtrees. They are forgotten after the operation.
@@ -95,7 +93,6 @@ impl<'a> View<'a> {
             now: ctx.now,
             missing: SmallVec::new(),
             target: 0,
-            path_time: 0,
             crossings: SmallVec::new(),
             foreign_inodes: SmallVec::new(),
             routes: SmallVec::new(),

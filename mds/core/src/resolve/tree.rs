@@ -98,16 +98,23 @@ pub(crate) fn checked_target(target: Option<&Target>) -> OpResult<&Target> {
 }
 
 /// Records that another subtree continues from `base`.
-fn cross(view: &mut View<'_>, subtree: SubtreeId, base: Ino, rest: &[(Bytes, usize)], is_plain: bool) -> Interrupt {
+pub(crate) fn cross(
+    view: &mut View<'_>,
+    subtree: SubtreeId,
+    base: Ino,
+    rest: &[(Bytes, usize)],
+    is_plain: bool,
+) -> Interrupt {
     let consumed = if is_plain && rest.len() == 1 { rest[0].1 as u32 } else { 0 };
-    let View { target, path_time, .. } = *view;
-    view.cross(Crossing { target, subtree, base, path: remainder(rest), consumed, path_time })
+    let path_time = view.ns.last_run.path_time;
+    view.crossings.push(Crossing { target: view.target, subtree, base, path: remainder(rest), consumed, path_time });
+    Interrupt::Cross
 }
 
 impl Tree for View<'_> {
     fn start(&mut self, target: Option<&Target>) -> OpResult<(Ino, Bytes)> {
         let Target { base, path } = checked_target(target)?;
-        self.path_time = 0;
+        self.ns.last_run.path_time = 0;
         let base = match *base {
             0 if self.ns.bounds.parent.is_some() => Ino::ROOT,
             0 => self.root(),
@@ -124,7 +131,7 @@ impl Tree for View<'_> {
     }
 
     fn path_time(&mut self) -> &mut i64 {
-        &mut self.path_time
+        &mut self.ns.last_run.path_time
     }
 
     fn inode(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {

@@ -166,6 +166,8 @@ pub struct LastRun {
     pub only_marks: bool,
     /// The operation moves an entry of a replaced tree out of the way (R130).
     pub is_clearing: bool,
+    /// The last time at which a directory on the resolved part of its path was placed (R163).
+    pub(crate) path_time: i64,
 }
 
 impl Namespace {
