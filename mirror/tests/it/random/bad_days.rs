@@ -40,6 +40,11 @@ struct Model {
     discard: Discard,
 }
 
+/// Returns true if the OSD has reported the disk as the test fills it.
+async fn seems_filled(site: &Site) -> bool {
+    site.cluster.admin().admin().list_osds().await.unwrap()[0].used_bytes > DISK_BYTES / 2
+}
+
 impl Model {
     async fn begin_day(&mut self, day: u64) {
         // Two files can rot. A round reads the one at the source again, because it gets a new name.
@@ -72,11 +77,7 @@ impl Model {
             if fills[end] {
                 // The disk has room for some files, or for none.
                 site.disk.fill_up(RESERVE_BYTES - (20 << 10) + self.dice.below(60 << 10) as u64);
-                let has_noticed = async || {
-                    let osds = site.cluster.admin().admin().list_osds().await.unwrap();
-                    osds[0].used_bytes > DISK_BYTES / 2
-                };
-                wait_until_async("the OSD knows its space", has_noticed).await;
+                wait_until_async("the OSD knows its space", async || seems_filled(site).await).await;
             }
         }
     }
@@ -88,9 +89,14 @@ impl Model {
             site.clock.0.store(0, Relaxed);
         }
         for site in [&self.a, &self.b] {
+            wait_until_async("the OSD knows its space", async || !seems_filled(site).await).await;
             let has_room = async || site.write("/probe", [1; 9000]).await.is_ok();
             wait_until_async("the disk takes writes", has_room).await;
         }
+        // A rank learns of the room in each placement group separately, and takes a snapshot only after the last one.
+        let has_noticed = async || self.a.create_snapshot("/d", "probe").await.is_ok();
+        wait_until_async("the rank of the source knows its space", has_noticed).await;
+        self.a.remove_snapshot("/d", "probe").await.unwrap();
         self.b.remove_quotas().await;
         self.faults = Faults::default();
         self.finish_rounds().await;
