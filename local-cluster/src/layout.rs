@@ -253,13 +253,18 @@ pub(crate) fn mon_ports(options: &Options) -> Result<Vec<u16>, Error> {
         }
         return Ok((options.mon_port..).take(options.mons as usize).collect());
     }
-    // All sockets are open at the same time, so that the ports differ. Another process may still take a port before the
-    // mon binds it. Then the mon reports the error.
-    let held: Result<Vec<_>, _> =
-        (0..options.mons).map(|_| std::net::TcpListener::bind((std::net::Ipv4Addr::LOCALHOST, 0))).collect();
-    let ports: Result<Vec<_>, _> = held.and_then(|held| held.iter().map(|socket| socket.local_addr()).collect());
-    let ports = ports.map_err(|error| Error::new(Reason::Unavailable, format!("no free port: {error}")))?;
-    Ok(ports.into_iter().map(|address| address.port()).collect())
+    let ports: Result<Vec<_>, _> = (0..options.mons).map(|_| reserve_port()).collect();
+    ports.map_err(|error| Error::new(Reason::Unavailable, format!("no free port: {error}")))
+}
+
+/// Returns a free port in the state TIME_WAIT. For a minute, the kernel gives it only to a socket that names it.
+fn reserve_port() -> std::io::Result<u16> {
+    let listener = std::net::TcpListener::bind((std::net::Ipv4Addr::LOCALHOST, 0))?;
+    let address = listener.local_addr()?;
+    let _client = std::net::TcpStream::connect(address)?;
+    // The end that closes first gets that state.
+    drop(listener.accept()?);
+    Ok(address.port())
 }
 
 /// Returns an error for the first port that another process uses.
