@@ -21,7 +21,7 @@ const OTHER_JSON_MESSAGES: [&str; 9] = [
     ".pando.mon.v1.RankFigure",
 ];
 
-const PROTOS: [&str; 19] = [
+const PROTOS: [&str; 20] = [
     "google/rpc/error_details.proto",
     "pando/mon/v1/access.proto",
     ACTIVITY,
@@ -39,6 +39,7 @@ const PROTOS: [&str; 19] = [
     "pando/mds/v1/repair.proto",
     "pando/mds/v1/cache.proto",
     "pando/mds/v1/usage.proto",
+    "pando/mds/v1/expiry.proto",
     "pando/osd/v1/osd.proto",
     "pando/osd/v1/replication.proto",
 ];
@@ -70,7 +71,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".pando.mds.v1.InodeRecord.digest")
         .boxed(".pando.mds.v1.Operation.op.put_file")
         .boxed(".pando.mds.v1.UnlinkRequest.condition")
+        .boxed(".pando.mds.v1.UnlinkRequest.expired")
         .boxed(".pando.mds.v1.RmdirRequest.condition")
+        .boxed(".pando.mds.v1.Operation.op.set_expiry")
+        .boxed(".pando.mds.v1.GetExpiryResponse.expiry")
         .boxed(".pando.mds.v1.InodeRecord.owed_to")
         .boxed(".pando.mds.v1.InodeRecord.lost_parts")
         .boxed(".pando.mds.v1.InodeRecord.object_history")
@@ -79,6 +83,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".pando.mds.v1.InodeRecord.job_ctime")
         .boxed(".pando.mds.v1.SetAttrRequest.job_identity")
         .message_attribute(".pando.mon.v1.Snapshot", "#[derive(Eq)]")
+        .message_attribute(".pando.mds.v1.Expiry", "#[derive(Eq)]")
         .btree_map(".pando.mon.v1.Snapshots.schedules")
         .btree_map(".pando.mon.v1.Snapshots.schedule_states")
         .btree_map(".pando.mds.v1.HoldingsRecord.by_snapshot")

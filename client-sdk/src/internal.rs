@@ -1,6 +1,7 @@
 //! The interface for Pando's own programs: the mirror, the S3 gateway, the mount and the commands. It may change in any
 //! release, and other programs must not use it.
 
+pub mod expiry;
 mod node;
 
 use std::sync::Arc;
@@ -13,8 +14,8 @@ pub use crate::builder::parse_posix_user;
 pub use crate::cache::{Inheritance, InheritedFile};
 pub use crate::file::compare::{data_ranges, have_same_bytes};
 pub use crate::replace::abandoned_temporaries;
-pub use crate::trash::{RemovalPurpose, UPLOADS_PREFIX};
-use crate::{Client, File, FileKind, Metadata, Result, SnapshotCache, SnapshotPath};
+pub use crate::trash::RemovalPurpose;
+use crate::{Client, File, FileKind, Metadata, PutOptions, Result, SnapshotCache, SnapshotPath};
 
 /// The one way to copy a file (R155).
 pub mod copy {
@@ -30,6 +31,18 @@ pub fn uid_of(client: &Client) -> u32 {
 pub fn removing_for(mut client: Client, purpose: RemovalPurpose) -> Client {
     client.removal_purpose = purpose;
     client
+}
+
+/// Returns options for a put that makes up to so many missing directories at the end of its path, as implicit ones (R149).
+pub fn making_parents(mut options: PutOptions, count: usize) -> PutOptions {
+    options.parents = count.try_into().unwrap_or(u32::MAX);
+    options
+}
+
+/// Returns options for a put that fails with EMLINK instead of using a temporary file.
+pub fn in_one_step(mut options: PutOptions) -> PutOptions {
+    options.needs_one_step = true;
+    options
 }
 
 /// Returns the place of a relative path below a directory in a snapshot, without a request.

@@ -26,7 +26,7 @@ use pando_proto::mds::{
 use pando_proto::mon::change_snapshots_request::Change as SnapshotChange;
 use pando_proto::mon::{
     ChangeSnapshotsRequest, CommitMoveRequest, DecideTransactionRequest, DropTrashRequest, MergeSubtreeRequest, Osd,
-    ReportQuotaRequest, SetInheritedLimitsRequest, SplitSubtreeRequest,
+    ReportQuotaRequest, SetInheritedLimitsRequest, SplitSubtreeRequest, StoreExpiryRequest,
 };
 use pando_proto::osd::{CommitRequest, CommitResponse, ObjectId, RaiseFenceResponse, ThinRequest, TrimKind};
 use pando_proto::{ClientId, Epoch, Error, Ino, MAX_MESSAGE_BYTES, PgId, Rank, Reason, ShardId, SubtreeId};
@@ -143,6 +143,10 @@ pub trait Mons {
     }
     /// Changes the snapshots, and waits until this rank has a map with the change (R105).
     fn change_snapshots(&self, _change: SnapshotChange) -> Io<()> {
+        no_vintages()
+    }
+    /// Stores or removes an expiry rule, and waits until this rank has that map (R164).
+    fn store_expiry(&self, _request: StoreExpiryRequest) -> Io<()> {
         no_vintages()
     }
     /// Decides a transaction between subtrees. Returns the decision that stands, and the epoch of a map that contains
@@ -343,6 +347,12 @@ impl Mons for RankMons {
             let epoch = client.change_snapshots(ChangeSnapshotsRequest { change: Some(change) }).await?;
             map.wait_for(epoch, MAP_TIMEOUT).await.map(drop)
         })
+    }
+
+    fn store_expiry(&self, request: StoreExpiryRequest) -> Io<()> {
+        let client = self.client.clone();
+        let map = self.map.clone();
+        Box::pin(async move { map.wait_for(client.store_expiry(request).await?, MAP_TIMEOUT).await.map(drop) })
     }
 }
 

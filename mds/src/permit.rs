@@ -224,7 +224,7 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
         Op::Access(access) if access.mask & W_OK != 0 => Right::Write,
         // R159: the hold of a reader yields to the snapshots of others.
         Op::ChangeSnapshot(request) if matches!(request.change, Some(SnapshotChange::Hold(_))) => Right::Read,
-        Op::ChangeSnapshot(_) | Op::CloneTree(_) | Op::ChangeClone(_) => Right::Write,
+        Op::ChangeSnapshot(_) | Op::CloneTree(_) | Op::ChangeClone(_) | Op::SetExpiry(_) => Right::Write,
         Op::Lend(_) | Op::Borrow(_) | Op::Unshare(_) | Op::PutFile(_) => Right::Write,
         Op::Close(_) | Op::Write(_) | Op::WriteFile(_) | Op::GrantSize(_) | Op::ReportSize(_) => Right::Write,
         Op::Stat(_)
@@ -239,6 +239,7 @@ fn needed_for_success(op: &Op, has_writes: bool) -> Right {
         | Op::GetInlineLimit(_)
         | Op::ReadTrash(_)
         | Op::GetUsage(_)
+        | Op::GetExpiry(_)
         | Op::ListSnapshots(_)
         | Op::ListClones(_)
         | Op::ListChanges(_)

@@ -38,6 +38,7 @@ mod cut;
 mod deps;
 mod effects;
 mod errors;
+mod expiry;
 mod fetches;
 mod fill_shard;
 mod fills;

@@ -1,9 +1,10 @@
 //! The I/O of the sweep, which frees what trashes and snapshots have kept (R100, R108). `pando_mds_core::sweep` decides.
 //!
-//! The owner of the root subtree runs five jobs: the sweep of the [`trash`], the sweep of the [`snapshots`], the
-//! [`schedules`], the [`indexes`], and the ends of [`clones`]. This file commits for all of them, under one fence.
+//! The owner of the root subtree runs six jobs: the sweep of the [`trash`], the sweep of the [`snapshots`], the
+//! [`schedules`], the [`indexes`], the ends of [`clones`], and the [`expiry`] of files. This file commits for all of them, under one fence.
 
 mod clones;
+mod expiry;
 mod indexes;
 mod schedules;
 mod snapshots;
@@ -23,6 +24,7 @@ use pando_rpc::Clock;
 use tokio::sync::Mutex;
 
 use self::clones::CloneJob;
+use self::expiry::ExpiryJob;
 use self::indexes::IndexJob;
 use self::schedules::ScheduleJob;
 use self::snapshots::SnapshotJob;
@@ -68,6 +70,7 @@ impl Sweep {
             drive(&self.deps, || ScheduleJob::new(&self)),
             drive(&self.deps, || IndexJob::new(&self, indexes)),
             drive(&self.deps, || CloneJob::new(&self)),
+            drive(&self.deps, || ExpiryJob::new(&self)),
         );
     }
 

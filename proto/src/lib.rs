@@ -15,6 +15,7 @@ pub mod activity;
 mod codec;
 mod digest;
 pub mod error;
+mod expiry;
 pub mod generation;
 mod holds;
 pub mod ids;
@@ -32,7 +33,7 @@ pub mod usage;
 
 pub use error::{Errno, Error, Reason};
 pub use ids::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, RequestId, ShardId, SubtreeId};
-pub use name::{MAX_NAME_BYTES, is_file_name, shown, shown_end, without_escapes};
+pub use name::{MAX_NAME_BYTES, UPLOADS_PREFIX, holds_uploads, is_file_name, shown, shown_end, without_escapes};
 
 pub use packages::{mds::v1 as mds, mon::v1 as mon, osd::v1 as osd};
 pub use sparse::SparseObjects;

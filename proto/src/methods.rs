@@ -54,6 +54,7 @@ const RULES: &[Rule] = &[
             "SetInheritedLimits",
             "ReportQuota",
             "DropTrash",
+            "StoreExpiry",
             "ChangeSnapshots",
             "DecideTransaction",
             "FinishTransactions",

@@ -5,6 +5,15 @@ use std::fmt::Write as _;
 /// Longest name of a directory entry, in bytes (NAME_MAX).
 pub const MAX_NAME_BYTES: usize = 255;
 
+/// The start of the name of each user's directory for S3 uploads (R150).
+pub const UPLOADS_PREFIX: &str = ".pando-s3";
+
+/// True for the name of a directory in which S3 gateways keep the parts of uploads.
+pub fn holds_uploads(name: &[u8]) -> bool {
+    let uid = name.strip_prefix(UPLOADS_PREFIX.as_bytes()).and_then(|rest| rest.strip_prefix(b"-"));
+    uid.is_some_and(|uid| !uid.is_empty() && uid.iter().all(u8::is_ascii_digit))
+}
+
 /// True for a valid name of a directory entry: 1 to [`MAX_NAME_BYTES`] bytes without `/` and NUL, and neither `.` nor
 /// `..` (POSIX, "filename").
 pub fn is_file_name(name: &[u8]) -> bool {

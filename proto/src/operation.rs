@@ -125,6 +125,8 @@ operations! { |r|
     GetInlineLimit: "get_inline_limit", Read, Inode, [target] by caller;
     ReadTrash: "read_trash", Read, Inode, [target] by caller;
     GetUsage: "get_usage", Read, Inode, [target] by caller;
+    GetExpiry: "get_expiry", Read, Inode, [target] by caller;
+    SetExpiry: "set_expiry", Change, Inode, [target] by caller;
     Borrow: "borrow", Change, Inode, [target] by caller;
     Unshare: "unshare", Change, Inode, [target] by caller;
     Lend: "lend", Change, Inode, [target] by caller;

@@ -178,7 +178,7 @@ impl Inode<'_> {
     pub async fn remove_file(&self, name: &[u8]) -> Result<()> {
         let remover = self.remover.as_deref().cloned();
         let target = self.entry(name)?;
-        let request = mds::UnlinkRequest { caller: self.caller(), target, remover, within: 0, condition: None };
+        let request = mds::UnlinkRequest { caller: self.caller(), target, remover, ..Default::default() };
         call!(self, Unlink, request).map(drop)
     }
 

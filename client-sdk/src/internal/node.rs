@@ -4,13 +4,16 @@ use pando_cluster_map::Feature;
 use pando_mds_core::snapshots::Changes;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
-use pando_proto::mds::{Caller, DirEntry, ListChangesRequest, Target};
+use pando_proto::mds::put_file_request::Content;
+use pando_proto::mds::{
+    Caller, Condition, DirEntry, ListChangesRequest, MovedFile, RmdirRequest, Target, UnlinkRequest,
+};
 use pando_proto::snapshots::SHOWN_BIT;
 
 use crate::client::{call, request};
 use crate::file::OpenFile;
 use crate::path::Checked;
-use crate::{Client, Dir, File, OpenOptions, Reason, Result};
+use crate::{Client, Dir, File, Metadata, OpenOptions, PutOptions, Reason, Result};
 
 /// A list of changes may take so many times as long as another call.
 const DEADLINES_FOR_CHANGES: u32 = 5;
@@ -96,6 +99,28 @@ impl Node {
     /// Sends a request to the subtree of the directory.
     pub async fn request(&self, op: Op) -> Result<Answer> {
         self.client.run(op, &self.path).await
+    }
+
+    /// Gives this name a file that loses another one in the same change (R150).
+    pub async fn put_moved(&self, source: MovedFile, options: &PutOptions) -> Result<Metadata> {
+        self.client.require(Feature::WholePuts)?;
+        self.client.send_put(&self.path, Content::Moved(source), options).await
+    }
+
+    /// Removes this name if a condition holds, and up to so many implicit parents that it leaves empty (R149).
+    pub async fn remove_with_parents(&self, is_dir: bool, condition: Condition, parents: usize) -> Result<()> {
+        let Dir { client, path, .. } = &self.0;
+        client.require(Feature::Puts)?;
+        let remover = client.remover();
+        let condition = Some(condition.into());
+        let parents = parents.try_into().unwrap_or(u32::MAX);
+        if is_dir {
+            let request = request!(client, path, RmdirRequest { remover, condition, parents, ..Default::default() });
+            call!(client, path, Rmdir, request).map(drop)
+        } else {
+            let request = request!(client, path, UnlinkRequest { remover, condition, parents, ..Default::default() });
+            call!(client, path, Unlink, request).map(drop)
+        }
     }
 
     /// Creates a file without a name (R98).

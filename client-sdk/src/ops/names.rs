@@ -56,7 +56,7 @@ impl Client {
     }
 
     pub(crate) async fn unlink(&self, path: &Checked) -> Result<()> {
-        let request = request!(self, path, UnlinkRequest { remover: self.remover(), within: 0, condition: None });
+        let request = request!(self, path, UnlinkRequest { remover: self.remover(), ..Default::default() });
         call!(self, path, Unlink, request).map(|_| ())
     }
 

@@ -32,6 +32,10 @@ pub struct PutOptions {
     digest: Option<Digest>,
     xattrs: Vec<Xattr>,
     condition: Option<Condition>,
+    /// So many directories at the end of the path are made if they are missing (R149).
+    pub(crate) parents: u32,
+    /// The put fails with EMLINK where it would need a temporary file.
+    pub(crate) needs_one_step: bool,
 }
 
 impl PutOptions {
@@ -66,7 +70,7 @@ impl Client {
             }
         }
         Box::pin(async {
-            let file = self.begin_put(directory_of(path), contents.len() as u64).await?;
+            let file = begin_put_for(self, path, contents.len() as u64, options).await?;
             for start in (0..contents.len()).step_by(WRITE_STEP_BYTES) {
                 let step = contents.slice(start..contents.len().min(start + WRITE_STEP_BYTES));
                 file.write_bytes_at(start as u64, step).await?;
@@ -99,7 +103,7 @@ impl Client {
             if !outcome.as_ref().is_err_and(|error| error.errno() == Errno::EXDEV) {
                 break;
             }
-            let copy = self.begin_put(directory_of(path), file.metadata().await?.len()).await?;
+            let copy = begin_put_for(self, path, file.metadata().await?.len(), options).await?;
             Box::pin(copy_file_data(file, &copy, FOLLOWING_PIECES)).await?;
             outcome = self.put_content(path, Content::Unnamed(copy.ino()), options).await;
         }
@@ -124,7 +128,7 @@ impl Client {
         self.require(Feature::Puts)?;
         let path = &path::check(path.as_ref())?;
         let condition = Some(condition.into());
-        let request = request!(self, path, UnlinkRequest { remover: self.remover(), within: 0, condition });
+        let request = request!(self, path, UnlinkRequest { remover: self.remover(), condition, ..Default::default() });
         call!(self, path, Unlink, request).map(drop)
     }
 
@@ -141,7 +145,7 @@ impl Client {
 
     async fn put_content(&self, path: &Path, content: Content, options: &PutOptions) -> Result<Metadata> {
         match self.send_put(&path::check(path)?, content.clone(), options).await {
-            Err(error) if error.errno() == Errno::EMLINK && options.condition.is_none() => {
+            Err(error) if error.errno() == Errno::EMLINK && options.condition.is_none() && !options.needs_one_step => {
                 Box::pin(self.put_by_rename(path, content, options)).await
             }
             outcome => outcome,
@@ -159,12 +163,45 @@ impl Client {
         Ok(made)
     }
 
-    async fn send_put(&self, path: &Checked, content: Content, options: &PutOptions) -> Result<Metadata> {
+    pub(crate) async fn send_put(&self, path: &Checked, content: Content, options: &PutOptions) -> Result<Metadata> {
         self.require(Feature::Puts)?;
-        let PutOptions { digest, xattrs, condition } = options.clone();
+        let PutOptions { digest, xattrs, condition, parents, .. } = options.clone();
         let mode = if matches!(content, Content::Directory(_)) { DIR_MODE } else { FILE_MODE };
         let content = Some(content);
-        let request = request!(self, path, PutFileRequest { mode, umask: UMASK, content, digest, xattrs, condition });
-        Metadata::from_proto(call!(self, path, PutFile, Box::new(request))?.attr)
+        let request =
+            request!(self, path, PutFileRequest { mode, umask: UMASK, content, digest, xattrs, condition, parents });
+        let mut for_old_rank = None;
+        if parents > 0 && condition.is_none_or(|it| !it.exists) && !self.map().supports(Feature::WholePuts) {
+            for_old_rank = Some(request.clone());
+        }
+        let answer = match (call!(self, path, PutFile, Box::new(request)), for_old_rank) {
+            (Err(error), Some(request)) if error.errno() == Errno::ENOENT => {
+                Box::pin(make_parent(self, path, parents)).await?;
+                call!(self, path, PutFile, Box::new(request))
+            }
+            (answer, _) => answer,
+        };
+        Metadata::from_proto(answer?.attr)
     }
+}
+
+/// Makes the missing parents of a path one by one, because a rank of release 0.5 does not.
+async fn make_parent(client: &Client, path: &Checked, parents: u32) -> Result<()> {
+    let options = PutOptions { parents: parents - 1, ..PutOptions::default() };
+    match client.put_dir_at(&path.split()?.0, &options.digest(Digest::IMPLICIT).condition(Condition::ABSENT)).await {
+        Err(error) if error.errno() != Errno::EEXIST => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Begins a put in the deepest directory above a path that exists, among those that the put may need.
+async fn begin_put_for(client: &Client, path: &Path, size: u64, options: &PutOptions) -> Result<File> {
+    let mut dir = directory_of(path);
+    for _ in 0..options.parents {
+        match client.begin_put(dir, size).await {
+            Err(error) if error.errno() == Errno::ENOENT => dir = directory_of(dir),
+            outcome => return outcome,
+        }
+    }
+    client.begin_put(dir, size).await
 }

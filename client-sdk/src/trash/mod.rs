@@ -45,8 +45,6 @@ pub use self::restore::{RestoreOptions, Restored};
 use crate::path::{Base, Checked};
 use crate::{Client, Error, Result};
 
-/// The start of the name of each user's directory for S3 uploads (R150).
-pub const UPLOADS_PREFIX: &str = ".pando-s3";
 /// The permission to search, as for access(2).
 const SEARCH: u32 = 1;
 /// The name of this program.

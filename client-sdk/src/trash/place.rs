@@ -8,9 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_proto::mds::{self, Attr, FileKind, ReadTrashRequest, ReadTrashResponse, Remover, TrashKey};
-use pando_proto::{Errno, MAX_PATH_BYTES};
+use pando_proto::{Errno, MAX_PATH_BYTES, holds_uploads};
 
-use super::UPLOADS_PREFIX;
 use crate::client::call;
 use crate::path::Checked;
 use crate::{Client, Dir, Error, ReadDirOptions, Result, path};
@@ -115,13 +114,6 @@ fn is_refused_fill(error: &Error) -> bool {
     matches!(error.errno(), Errno::ENOSPC | Errno::EDQUOT) && error.reason() != pando_proto::Reason::NoSpace
 }
 
-/// Returns true for the name of a directory in which S3 gateways keep parts. They empty each part before its removal, so
-/// a restore would only bring back an upload that cannot be completed (R150).
-fn holds_uploads(name: &[u8]) -> bool {
-    let uid = name.strip_prefix(UPLOADS_PREFIX.as_bytes()).and_then(|rest| rest.strip_prefix(b"-"));
-    uid.is_some_and(|uid| !uid.is_empty() && uid.iter().all(u8::is_ascii_digit))
-}
-
 /// Returns the names of a path, which begins at the root.
 pub(super) fn names_of(path: &Path) -> Result<Vec<&OsStr>> {
     path::check(path)?;
@@ -195,7 +187,8 @@ impl Place {
         call!(client, dir, ReadTrash, request).map_err(|error| error.only_at(self.path.as_os_str().as_bytes()))
     }
 
-    /// Returns all entries, or only those with a name. Ended uploads are found only by their name.
+    /// Returns all entries, or only those with a name. Ended uploads are found only by their name, because
+    /// gateways empty each part before its removal (R150).
     pub async fn entries(&self, name: Option<&OsStr>) -> Result<Entries> {
         let name = Bytes::copy_from_slice(name.map_or(&[], OsStr::as_bytes));
         let mut entries = Entries::default();

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
+use pando_client::internal::expiry;
 use pando_client::{DirEntry, Errno, FileKind, QuotaChange, ReadDirOptions, Result};
 use pando_proto::ClientId;
+use pando_proto::mds::SetExpiryRequest;
 
 use super::volumes::{NEW, PRIVATE, REMOVED, Volumes};
 
@@ -60,7 +62,7 @@ impl Volumes {
         Ok(())
     }
 
-    /// Ends the schedules, trashes, quotas and trackings of a volume and of the directories in it.
+    /// Ends the schedules, trashes, expiry rules, quotas and trackings of a volume and of the directories in it.
     async fn end_settings(&self, path: &Path) -> Result<()> {
         // All directories with settings are subtrees. They are below that of the volume, if that is one.
         let top = match self.client.split_subtree(path).await {
@@ -84,6 +86,10 @@ impl Volumes {
             if subtree.has_had_trash() {
                 self.client.empty_trash(&dir).await?;
                 self.client.set_trash(&dir, None).await?;
+            }
+            if subtree.expiry.is_some() {
+                let removal = SetExpiryRequest { ages: Some(<_>::default()), max_bytes: Some(0), ..<_>::default() };
+                expiry::change(&self.client, &dir, removal).await?;
             }
             self.client.track_usage(&dir, false).await?;
             self.client.set_quota(&dir, QuotaChange::removal()).await?;

@@ -33,6 +33,8 @@ use crate::trash::Keeping;
 pub struct Context {
     /// Wall clock time in nanoseconds since the Unix epoch, for the times of files.
     pub now: i64,
+    /// The time of the cluster, which no slow clock sets back (R165). 0 in a client's copy.
+    pub cluster_time: i64,
     /// The session. Callers without a session have id 0, and cannot open handles.
     pub client: ClientId,
     /// Subtrees whose route versions were raised for this operation. Their new routes are told to nobody until the

@@ -29,8 +29,8 @@ pub struct CacheDelta {
     pub(crate) handles: SmallVec<[HandleChange; 1]>,
     /// Inodes that become blocked, or free (`None`).
     pub(crate) blocked: Vec<(Ino, Option<BlockReason>)>,
-    /// The inode number that the change uses.
-    pub(crate) allocated_ino: Option<AllocatedIno>,
+    /// The inode numbers that the change uses, in the order of their choice.
+    pub(crate) allocated_inos: SmallVec<[AllocatedIno; 1]>,
     /// Orphans that are removed when the grace period ends (R19).
     pub(crate) deferred_orphans: Vec<Ino>,
     /// Inodes that belong to another subtree from now on.

@@ -198,6 +198,7 @@ pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
         origin_snapshot: inode.origin.as_ref().map_or(0, |origin| origin.snapshot),
         tag_version: inode.tag_version,
         tag_ino: inode.tag_ino,
+        received_at: if inode.received_at > inode.ctime { inode.received_at } else { 0 },
     }
 }
 

@@ -58,14 +58,20 @@ impl Inos {
         left.into_iter().for_each(|run| self.give_back(run));
     }
 
-    /// Chooses the number for a new inode of `dir` in `shard`, without taking it.
-    pub fn peek(&self, dir: Ino, run: InoRange, shard: ShardId) -> Option<AllocatedIno> {
+    /// Chooses the number for a new inode of `dir` in `shard`, without taking it. The `earlier` choices of the same change are
+    /// not taken yet either.
+    pub fn peek(&self, dir: Ino, run: InoRange, shard: ShardId, earlier: &[AllocatedIno]) -> Option<AllocatedIno> {
         let home = dir.shard() == shard;
         if home && run.next < run.end {
             let run = InoRange { next: run.next + 1, end: run.end };
             return Some(AllocatedIno { ino: Ino(run.next - 1), dir_range: Some((dir, run)), shard_inos: 0 });
         }
-        let range = self.shards.get(&shard)?.last()?;
+        let mut used: u64 = earlier.iter().filter(|it| it.ino.shard() == shard).map(|it| it.shard_inos).sum();
+        let range = self.shards.get(&shard)?.iter().rev().find_map(|range| {
+            let next = range.end.min(range.next + used);
+            used -= next - range.next;
+            (next < range.end).then_some(InoRange { next, end: range.end })
+        })?;
         if !home {
             return Some(AllocatedIno { ino: Ino(range.next), dir_range: None, shard_inos: 1 });
         }

@@ -46,6 +46,7 @@ mod config;
 pub mod cross_subtree;
 mod data;
 pub mod excerpt;
+pub mod expiry;
 mod export;
 mod handles;
 mod heat;

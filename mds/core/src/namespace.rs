@@ -193,8 +193,8 @@ impl Namespace {
             self.cache.set_body(ino, data, batch);
         }
         self.body_deletes.extend(memory.left_shards.iter().map(|ino| (batch, *ino)));
-        if let Some(taken) = memory.allocated_ino {
-            self.inos.take(&taken);
+        for taken in &memory.allocated_inos {
+            self.inos.take(taken);
             if let Some((dir, run)) = taken.dir_range {
                 self.cache.set_ino_range(dir, run);
             }

@@ -124,6 +124,11 @@ fn settle(view: &mut View<'_>, ino: Ino) -> OpResult<()> {
     Ok(())
 }
 
+/// Returns true if a handle may write a file. The mark also stands for handles that this owner does not know.
+pub(crate) fn may_be_written(view: &View<'_>, ino: Ino, inode: &Inode) -> bool {
+    inode.is_being_written || view.ns.handles.has_writer(ino)
+}
+
 /// Marks the file whose objects a handle can write with the answer to an operation.
 pub(crate) fn mark_written_file(view: &mut View<'_>, op: Option<&Op>) -> OpResult<()> {
     let Some(ino) = view.ns.last_run.written_file.filter(|_| view.ns.config.marks_writers) else { return Ok(()) };

@@ -19,6 +19,8 @@ impl Pacer {
         Self { min_rest: Duration::ZERO, max_rest: Duration::from_secs(120), ..Self::SWEEP };
     /// The pace of the relief. A disk may stay overfull because of other things than bodies.
     pub const RELIEF: Self = Self { min_rest: Duration::from_secs(30), ..Self::SWEEP };
+    /// The pace of the walks that look for expired files. A cache may fill its quota within a long rest.
+    pub const EXPIRY: Self = Self { rest_factor: 10, min_rest: Duration::ZERO, max_rest: Duration::from_secs(60) };
     /// The pace of the walks that leave the totals of a subtree incomplete.
     pub const COUNTING: Self =
         Self { rest_factor: 10, min_rest: Duration::from_secs(2), max_rest: Duration::from_secs(60) };

@@ -27,6 +27,8 @@ enum LastComponent {
     Created,
     /// The operation concerns the name, which belongs to this subtree.
     Name,
+    /// As `Name`, but the path also ends at a missing directory.
+    FirstMissing,
 }
 
 /// End of a path.
@@ -132,8 +134,34 @@ fn walk_to(
     follow: bool,
     to: LastComponent,
 ) -> OpResult<Resolved> {
-    let (mut here, path) = tree.start(target)?;
-    let mut rest: RemainingPath = smallvec![(path, 0)];
+    let (start, path) = tree.start(target)?;
+    walk_from(tree, who, (start, &mut smallvec![(path, 0)]), follow, to)
+}
+
+/// Resolves a path up to its first name that does not exist. Returns that name, and the path behind it.
+///
+/// Errors: ENOENT if that name comes from a symlink, because mkdir(2) would not create it either.
+pub(crate) fn first_missing(
+    view: &mut View<'_>,
+    who: Credentials<'_>,
+    target: Option<&Target>,
+) -> OpResult<(Entry, Bytes)> {
+    let (start, path) = view.start(target)?;
+    let mut rest = smallvec![(path, 0)];
+    match walk_from(view, who, (start, &mut rest), false, LastComponent::FirstMissing)? {
+        Resolved::Entry(entry @ Entry { found: None, .. }) if rest.len() == 1 => Ok((entry, remainder(&rest))),
+        _ => Err(Errno::ENOENT.into()),
+    }
+}
+
+/// Does as [`walk_to`], from an inode of the tree. `rest` keeps the names that the walk has not reached.
+fn walk_from(
+    tree: &mut impl Tree,
+    who: Credentials<'_>,
+    (mut here, rest): (Ino, &mut RemainingPath),
+    follow: bool,
+    to: LastComponent,
+) -> OpResult<Resolved> {
     let mut end = End::Base;
     let mut links = 0;
     // The path has led only through directories, without symlinks and `..`.
@@ -142,9 +170,9 @@ fn walk_to(
     let mut is_named = false;
     loop {
         tree.visit(here);
-        let Some((name, last, slash)) = next(&mut rest) else { return Ok(Resolved::Inode(here, end)) };
+        let Some((name, last, slash)) = next(rest) else { return Ok(Resolved::Inode(here, end)) };
         // The operation concerns this name, and not the inode behind it.
-        let ends_at_name = last && to == LastComponent::Name;
+        let ends_at_name = last && matches!(to, LastComponent::Name | LastComponent::FirstMissing);
         let inode = if is_named { tree.child(here)? } else { tree.inode(here)? };
         if !is_dir(&inode) {
             return Err(Errno::ENOTDIR.into());
@@ -159,7 +187,7 @@ fn walk_to(
             b".." => {
                 end = End::DotDot;
                 is_plain = false;
-                here = tree.parent(here, &inode, &rest, ends_at_name)?;
+                here = tree.parent(here, &inode, rest, ends_at_name)?;
                 if ends_at_name {
                     return Ok(Resolved::Inode(here, end));
                 }
@@ -175,7 +203,7 @@ fn walk_to(
             }
             _ => {}
         }
-        let found = tree.lookup(here, &inode, &name, &rest)?;
+        let found = tree.lookup(here, &inode, &name, rest)?;
         // A slash behind the last name follows a symlink only for operations on the inode: `rmdir link/` is ENOTDIR.
         let follows = !last || if slash { to == LastComponent::Inode } else { follow };
         match found {
@@ -191,14 +219,14 @@ fn walk_to(
                 is_plain = false;
                 rest.push((text, 0));
                 if is_absolute {
-                    here = tree.absolute_root(&rest)?;
+                    here = tree.absolute_root(rest)?;
                 }
                 continue;
             }
-            Some(dentry) if !ends_at_name => tree.check_border(dentry.ino, &rest, is_plain)?,
+            Some(dentry) if !ends_at_name => tree.check_border(dentry.ino, rest, is_plain)?,
             _ => {}
         }
-        if last {
+        if last || found.is_none() && to == LastComponent::FirstMissing {
             return Ok(Resolved::Entry(Entry { dir: here, dir_inode: inode, name, found, slash }));
         }
         let dentry = found.ok_or(Errno::ENOENT)?;

@@ -417,14 +417,14 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Chooses the number of a new inode in `dir`.
+    /// Chooses the number of a new inode in `dir`. One change makes at most one inode in each directory.
     pub fn allocate_ino(&mut self, dir: Ino, shard: ShardId) -> OpResult<Ino> {
         if let Some(choices) = self.ctx.choices {
             return if choices.new_ino == Ino(0) { Err(Interrupt::NeedInos(shard)) } else { Ok(choices.new_ino) };
         }
         let run = self.ns.cache.peek(dir).map_or(InoRange::default(), |node| node.ino_range);
-        let taken = self.ns.inos.peek(dir, run, shard).ok_or(Interrupt::NeedInos(shard))?;
-        self.delta.allocated_ino = Some(taken);
+        let taken = self.ns.inos.peek(dir, run, shard, &self.delta.allocated_inos).ok_or(Interrupt::NeedInos(shard))?;
+        self.delta.allocated_inos.push(taken);
         Ok(taken.ino)
     }
 

@@ -24,6 +24,7 @@ pub(crate) enum Job {
     Schedules,
     Index,
     CloneEnds,
+    Expiry,
     Counting,
     Relief,
 }
@@ -37,6 +38,7 @@ impl Job {
             Self::Schedules => "schedules",
             Self::Index => "index",
             Self::CloneEnds => "clone_ends",
+            Self::Expiry => "expiry",
             Self::Counting => "counting",
             Self::Relief => "relief",
         }

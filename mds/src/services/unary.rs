@@ -297,5 +297,7 @@ namespace_service! {
     change_snapshot, ChangeSnapshot, ChangeSnapshotRequest, ChangeSnapshotResponse;
     list_snapshots, ListSnapshots, ListSnapshotsRequest, ListSnapshotsResponse;
     read_trash, ReadTrash, ReadTrashRequest, ReadTrashResponse;
+    get_expiry, GetExpiry, GetExpiryRequest, GetExpiryResponse;
+    set_expiry, SetExpiry, SetExpiryRequest, SetExpiryResponse;
     get_usage, GetUsage, GetUsageRequest, GetUsageResponse;
 }

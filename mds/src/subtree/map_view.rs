@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::api::Change;
+use pando_mds_core::expiry::check_place;
 use pando_mds_core::object_history::sparse_objects;
 use pando_mds_core::trash::{Keeping, Trash};
 use pando_mds_core::{Namespace, SubtreeBounds};
 use pando_mon_client::MapWatch;
 use pando_proto::access::ANONYMOUS;
+use pando_proto::mds::UnlinkRequest;
+use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as OpReply;
 use pando_proto::mds::{Operation, OperationResult, Redirect, Request};
 use pando_proto::osd::ObjectToken;
@@ -61,6 +64,22 @@ impl MapView {
     pub fn keeping(&self, now: i64, full_pgs: &FullPgs) -> Option<Keeping> {
         // I9: on a full pool, a deletion has to free its space.
         if full_pgs.is_any_pool_full() { None } else { Some(self.trash?.keeping(&self.map, now)) }
+    }
+
+    /// Returns the time of the cluster at a moment of the rank's clock (R165).
+    pub fn cluster_time(&self, now: i64) -> i64 {
+        self.map.history.times.time_of_change(now)
+    }
+
+    /// Refuses the removal of an expired file if its rule or its subtree has changed. A rename above the subtree has
+    /// waited for the newest map of this rank (R16).
+    pub fn check_expired(&self, operation: &Operation) -> Result<(), Error> {
+        match &operation.op {
+            Some(Op::Unlink(UnlinkRequest { expired: Some(expired), .. })) => {
+                check_place(&self.maps.current(), self.own.subtree, expired)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// True if a map names this actor as the owner of the subtree.

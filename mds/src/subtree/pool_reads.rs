@@ -1,4 +1,4 @@
-//! Operations whose answers come from records that no cache holds. The namespace finds the directory, and checks the
+//! Operations whose answers come from the map, or from records that no cache holds. The namespace finds the directory, and checks the
 //! permissions. A task then reads the pool, and completes the answer.
 
 use std::cell::{OnceCell, RefCell};
@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use pando_mds_core::api::{BatchId, Done, Reads};
+use pando_mds_core::expiry::complete_answer;
 use pando_mds_core::trash::{PassedWays, TrashRead};
 use pando_mds_core::usage::UsageRead;
 use pando_proto::mds::OperationResult;
@@ -17,6 +18,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::actor::Subtree;
 use super::errors::overloaded;
+use super::expiry::RuleChange;
 use super::job::Job;
 use super::messages::Event;
 use crate::backends::Io;
@@ -122,6 +124,19 @@ impl Subtree {
                 Box::pin(async move {
                     reader.run(|context| read.run(context, &mut ways.borrow_mut())).await.map(Reply::ReadTrash)
                 })
+            }
+            (Op::GetExpiry(_), Some(Reply::GetExpiry(found))) => {
+                let map = self.deps.maps.current();
+                let answer = complete_answer(&map, &self.namespace, Ino(found.ino), self.own.epoch, self.now);
+                self.answer_later(job, done.reads.clone(), async move { Ok(Reply::GetExpiry(answer)) });
+                return None;
+            }
+            (Op::SetExpiry(request), Some(Reply::SetExpiry(found))) => {
+                let dir = Ino(found.ino);
+                let change =
+                    RuleChange { request: (**request).clone(), dir, own: self.own, author: self.view.user_of(&job) };
+                self.answer_later(job, done.reads.clone(), change.run(self.splitter.clone()));
+                return None;
             }
             _ => return Some(job),
         };

@@ -215,6 +215,7 @@ impl Subtree {
             job.awaits_appends_since.map(|since| self.deps.clock.boottime().saturating_sub(since));
         Context {
             now: self.now,
+            cluster_time: self.view.cluster_time(self.now),
             client: job.client,
             routes: job.raised_routes.clone(),
             awaited,
@@ -239,7 +240,8 @@ impl Subtree {
 
     /// The context of changes that no client asked for.
     pub(super) fn internal_context(&self) -> Context {
-        Context { now: self.now, keeping: self.view.keeping(self.now, &self.deps.full_pgs), ..Context::default() }
+        let keeping = self.view.keeping(self.now, &self.deps.full_pgs);
+        Context { now: self.now, cluster_time: self.view.cluster_time(self.now), keeping, ..Context::default() }
     }
 
     /// Creates a job. Every job must reach [`Subtree::close_job`], or be answered when the actor ends.
@@ -315,9 +317,9 @@ impl Subtree {
                     self.wait_for_usage(job);
                     return None;
                 }
-                if let Err(error) =
-                    self.check_room(&job, operation.is_read()).and_then(|()| self.check_open_files(&job, operation))
-                {
+                let checked = self.check_room(&job, operation.is_read());
+                let checked = checked.and_then(|()| self.check_open_files(&job, operation));
+                if let Err(error) = checked.and_then(|()| self.view.check_expired(operation)) {
                     self.fail(job, error);
                     return None;
                 }

@@ -401,7 +401,7 @@ pub fn mkdir(path: &str) -> Op {
 }
 
 pub fn unlink(path: &str) -> Op {
-    Op::Unlink(mds::UnlinkRequest { caller: root(), target: at(path), remover: None, within: 0, condition: None })
+    Op::Unlink(mds::UnlinkRequest { caller: root(), target: at(path), ..Default::default() })
 }
 
 pub fn rmdir(path: &str) -> Op {

@@ -214,18 +214,9 @@ fn r19_handles_are_kept_for_a_session_without_a_request_table() {
         client.call(open("out", 5, &[OpenFlag::Read])).await.unwrap();
         to_child(&mut client, open_inside(dir, 6)).await.unwrap();
         client.call(unlink("out")).await.unwrap();
-        to_child(
-            &mut client,
-            Op::Unlink(UnlinkRequest {
-                caller: root(),
-                target: inside(dir),
-                remover: None,
-                within: 0,
-                condition: None,
-            }),
-        )
-        .await
-        .unwrap();
+        to_child(&mut client, Op::Unlink(UnlinkRequest { caller: root(), target: inside(dir), ..Default::default() }))
+            .await
+            .unwrap();
         keep_alive(&mut client, ABOVE_ALL_REQUESTS).await;
         remembered_in(&rank, ONE, 0).await;
         other.call(write_file("else", b"")).await.unwrap();

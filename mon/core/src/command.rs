@@ -251,13 +251,16 @@ pub enum Command {
     /// Notes the clock of the leader (R156).
     #[prost(message, tag = "62")]
     NoteTime(NoteTime),
+    /// Stores or removes the rule by which the files of a subtree expire (R164).
+    #[prost(message, tag = "63")]
+    StoreExpiry(pando_proto::mon::StoreExpiryRequest),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(
         oneof = "Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63"
     )]
     command: Option<Command>,
 }
@@ -268,6 +271,7 @@ impl Command {
         match self {
             Self::BeginEra(_) => Some(Feature::History),
             Self::NoteTime(_) => Some(Feature::NotedTimes),
+            Self::StoreExpiry(_) => Some(Feature::Expiry),
             Self::FenceSession(_) => Some(Feature::SessionFence),
             Self::BeginTokenPeriod(_) => Some(Feature::TokenExpiry),
             Self::SetSetting(set) if set.name == crate::settings::TOKEN_LIFETIME_MILLIS => Some(Feature::TokenExpiry),

@@ -392,6 +392,8 @@ impl Subtree {
             emptied_at: self.emptied_at.0,
             parent_dir_path: self.parent_dir_path.clone().into(),
             standing: self.standing.into(),
+            expiry: self.expiry.as_deref().cloned(),
+            expiry_since: self.expiry_since.0,
         }
     }
 
@@ -423,6 +425,8 @@ impl Subtree {
             emptied_at: Epoch(proto.emptied_at),
             parent_dir_path: proto.parent_dir_path.to_vec(),
             standing: proto.standing.into(),
+            expiry: proto.expiry.clone().map(Into::into),
+            expiry_since: Epoch(proto.expiry_since),
         })
     }
 }

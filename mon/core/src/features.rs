@@ -104,6 +104,10 @@ pub enum Feature {
     LocalJobs,
     /// In a log, the creation of a file carries its content and later changes (R93).
     AmendedCreations,
+    /// A put makes the parents of its name, and can move a file. A removal takes empty parents along (R149, R150).
+    WholePuts,
+    /// The files of a directory can expire (R164).
+    Expiry,
 }
 
 impl Feature {
@@ -157,7 +161,9 @@ impl Feature {
             | Self::MirrorIntervals
             | Self::SparePromotions
             | Self::LocalJobs
-            | Self::AmendedCreations => 4,
+            | Self::AmendedCreations
+            | Self::WholePuts
+            | Self::Expiry => 4,
         }
     }
 }

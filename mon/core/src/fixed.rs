@@ -6,7 +6,7 @@ use pando_proto::{Errno, Error, SubtreeId};
 use crate::map::{ClusterMap, Subtree};
 
 impl Subtree {
-    /// Returns the reasons why the subtree itself is fixed, each with the command that ends it.
+    /// Returns the settings of administrators that fix the subtree, each with the command that ends it.
     pub(crate) fn fixed_by(&self) -> impl Iterator<Item = &'static str> {
         let causes = [
             (self.quota.is_set(), "this directory has a quota: run `pando quota rm DIR` first"),
@@ -18,8 +18,8 @@ impl Subtree {
 }
 
 impl ClusterMap {
-    /// Refuses the merge of a subtree with a right (R74), a quota (R97), a trash (R99) or snapshots (R104). These would be
-    /// lost, or cover the parent.
+    /// Refuses the merge of a subtree with a right (R74), a quota (R97), a trash (R99), snapshots (R104) or an expiry
+    /// rule (R164). These would be lost, or cover the parent.
     ///
     /// # Errors
     /// EBUSY, with all causes and their cures.
@@ -42,7 +42,9 @@ impl ClusterMap {
             format!("{name} has a right to this directory: run `pando user withdraw {name} --path DIR` first")
         });
         let own = self.subtrees.get(&subtree).into_iter().flat_map(Subtree::fixed_by);
-        let by_map = self.fixed_by_snapshots(subtree, passes).chain(own).map(str::to_owned);
+        let by_expiry = self.subtrees.get(&subtree).and_then(|it| it.expiry.as_ref());
+        let by_expiry = by_expiry.map(|_| "this directory has an expiry rule: run `pando expiry rm DIR` first");
+        let by_map = self.fixed_by_snapshots(subtree, passes).chain(own).chain(by_expiry).map(str::to_owned);
         let causes: Vec<String> = by_right.into_iter().chain(by_map).collect();
         if causes.is_empty() { Ok(()) } else { Err(Error::explained(Errno::EBUSY, causes.join("; "))) }
     }

@@ -35,6 +35,7 @@ pub mod balancer;
 mod command;
 mod convert;
 mod data_pools;
+pub mod expiry;
 mod features;
 mod fixed;
 mod history;

@@ -350,6 +350,10 @@ pub struct Subtree {
     pub emptied_at: Epoch,
     /// The relation to a replacement of the parent subtree's tree. The owner of that subtree keeps it up to date (R132).
     pub standing: crate::Standing,
+    /// The rule by which the files of the root directory expire (R164).
+    pub expiry: Option<std::sync::Arc<pando_proto::mds::Expiry>>,
+    /// Epoch of the map in which that rule was last set or removed.
+    pub expiry_since: Epoch,
 }
 
 /// A client, or the process of a rank, from connect to close.

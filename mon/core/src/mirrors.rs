@@ -8,7 +8,7 @@ use pando_proto::Ino;
 use pando_proto::mds::SnapshotInfo;
 use pando_proto::snapshots::number_below;
 
-pub use self::status::{Condition, MirrorStatus, Role, check_removal};
+pub use self::status::{Condition, MirrorStatus, Role, check_removal, is_target};
 use crate::ClusterMap;
 
 /// The start of the name of the temporary snapshot by which one process alone changes a target.

@@ -8,7 +8,7 @@ use crate::map::{ClusterMap, Subtree};
 impl Subtree {
     /// Returns true if the usage of the root directory has to be counted, whatever lies above it.
     pub fn needs_counting(&self) -> bool {
-        self.is_tracked || self.quota.is_set()
+        self.is_tracked || self.quota.is_set() || self.expiry.is_some()
     }
 }
 

@@ -190,9 +190,10 @@ impl ClusterMap {
         self.covers_of(child).filter(is_lost).map(|(_, number)| number).max().unwrap_or(0)
     }
 
-    /// Returns true if a subtree has to stay for snapshots, or for its schedule.
-    pub(crate) fn is_needed_by_snapshots(&self, subtree: SubtreeId) -> bool {
-        self.cover_lost_by_merge(subtree) > 0 || self.schedule_of(subtree).is_some()
+    /// Returns true if a subtree has to stay for something that its owner can set: snapshots, a schedule or an expiry rule.
+    pub(crate) fn is_needed_by_users(&self, subtree: SubtreeId) -> bool {
+        let has_expiry = self.subtrees.get(&subtree).is_some_and(|it| it.expiry.is_some());
+        self.cover_lost_by_merge(subtree) > 0 || self.schedule_of(subtree).is_some() || has_expiry
     }
 
     /// Returns the reason why snapshots keep a subtree from being merged, and the command that ends it.

@@ -68,7 +68,7 @@ impl<'a> Teams<'a> {
 /// The subtrees that cannot be merged.
 struct Needed<'a> {
     teams: Teams<'a>,
-    /// The subtrees that administrators or snapshots need, and all above them.
+    /// The subtrees that administrators or users need, and all above them.
     all: BTreeSet<SubtreeId>,
     /// Those among them that no administrator has asked for.
     of_users: Vec<SubtreeId>,
@@ -79,7 +79,7 @@ impl<'a> Needed<'a> {
         let is_automatic = is_automatic(map);
         let mut all = BTreeSet::new();
         for (id, subtree) in &map.subtrees {
-            if !is_automatic(id, subtree) || map.is_needed_by_snapshots(*id) {
+            if !is_automatic(id, subtree) || map.is_needed_by_users(*id) {
                 for above in map.with_ancestors(*id) {
                     if !all.insert(above) {
                         break;
@@ -199,7 +199,7 @@ impl ClusterMap {
             && self.subtrees.len() as u64 >= self.setting_u64(settings::MAX_SUBTREES) / RESERVE_DIVISOR
     }
 
-    /// Checks that the root of a subtree may get snapshots or a schedule. With `splits`, the check is for a directory
+    /// Checks that the root of a subtree may get snapshots, a schedule or an expiry rule. With `splits`, the check is for a directory
     /// in the subtree, which would become a further one.
     ///
     /// # Errors
@@ -213,12 +213,16 @@ impl ClusterMap {
         let cure = "make one snapshot of a directory above, remove all snapshots of another directory, or ask an \
                     administrator to raise the setting max_subtrees";
         if left < 0 {
-            let message = format!("a directory with snapshots is a subtree, and the cluster has none left: {cure}");
+            let message = format!(
+                "a directory with snapshots or an expiry rule is a subtree, and the cluster has none left: {cure}"
+            );
             return Err(Error::explained(Errno::EBUSY, message));
         }
         if needed.teams.are_several() && of_team > left + 1 {
             let team = shown(&self.path_of(needed.teams.team_of(subtree)));
-            let message = format!("a directory with snapshots is a subtree, and {team} has its share of those: {cure}");
+            let message = format!(
+                "a directory with snapshots or an expiry rule is a subtree, and {team} has its share of those: {cure}"
+            );
             return Err(Error::explained(Errno::EDQUOT, message));
         }
         Ok(())

@@ -35,12 +35,30 @@ impl Times {
         self.skipped.iter().fold(end, postpone) <= trusted
     }
 
+    /// Does as [`has_passed`](Self::has_passed), but gives no credit at all to a clock that has jumped ahead (R165).
+    pub fn has_surely_passed(&self, end: i64, now: i64) -> bool {
+        let has_jumped = now > self.noted.saturating_add(MAX_STEP_NANOS);
+        self.noted != 0 && self.has_passed(end, if has_jumped { self.noted } else { now })
+    }
+
+    /// Returns the time for a change by a process whose clock shows `now`, and may be behind (R165).
+    pub fn time_of_change(&self, now: i64) -> i64 {
+        now.max(self.highest)
+    }
+
     /// Returns the command that notes the leader's clock, if that is due and anything can expire.
     pub fn due_command(map: &ClusterMap, now: i64) -> Option<Command> {
         let after = map.history.times.noted;
-        let is_needed = map.supports(Feature::NotedTimes) && (map.trash.is_some() || map.snapshots.is_some());
+        // The notes never stop again, because the pause would count as an outage.
+        let is_needed = || {
+            after != 0
+                || map.trash.is_some()
+                || map.snapshots.is_some()
+                || map.subtrees.values().any(|subtree| subtree.expiry.is_some())
+        };
         let is_due = now > 0 && now.abs_diff(after) >= NOTE_INTERVAL_NANOS.unsigned_abs();
-        (is_needed && is_due).then_some(Command::NoteTime(NoteTime { after, now }))
+        (is_due && map.supports(Feature::NotedTimes) && is_needed())
+            .then_some(Command::NoteTime(NoteTime { after, now }))
     }
 
     /// Applies the command. Returns false if it is outdated.
@@ -115,6 +133,17 @@ mod tests {
         assert!(map.history.times.has_passed(START + 30 * DAY + 1, START + 30 * DAY + 1), "a new end is not delayed");
         tick(&mut map, START + HOUR);
         assert!(map.history.times.skipped.is_empty());
+    }
+
+    #[test]
+    fn r165_a_jump_ahead_ends_not_even_a_short_time_and_a_jump_back_dates_nothing_back() {
+        let mut map = map();
+        let end = START + NANOS_PER_MINUTE;
+        let times = &map.history.times;
+        assert_eq!([end - 1, end, START + DAY].map(|now| times.has_surely_passed(end, now)), [false, true, false]);
+        assert!(!Times::default().has_surely_passed(end, end), "no mon has noted its clock yet");
+        tick(&mut map, START - DAY);
+        assert_eq!([START - DAY, end].map(|now| map.history.times.time_of_change(now)), [START, end]);
     }
 
     #[test]

@@ -381,6 +381,11 @@ impl ClusterService for Cluster {
         Ok(Response::new(mon::DropTrashResponse { map_epoch: result.epoch.0 }))
     }
 
+    async fn store_expiry(&self, request: Request<mon::StoreExpiryRequest>) -> Answer<mon::StoreExpiryResponse> {
+        let result = self.propose(Command::StoreExpiry(request.into_inner())).await?;
+        Ok(Response::new(mon::StoreExpiryResponse { map_epoch: result.epoch.0 }))
+    }
+
     async fn change_snapshots(
         &self,
         request: Request<mon::ChangeSnapshotsRequest>,

@@ -135,11 +135,10 @@ impl Removal {
                 caller,
                 target,
                 discards_unfilled: true,
-                remover: None,
                 ino,
                 ended_clone,
                 within,
-                condition: None,
+                ..Default::default()
             })
         };
         let target = at(dir.ino, &Bytes::new());
@@ -168,13 +167,9 @@ impl Removal {
             Step::RemoveEntries(entries) => {
                 let remove = |entry: &DirEntry| match (entry.kind(), at(dir.ino, &entry.name)) {
                     (FileKind::Directory, target) => rmdir(target, entry.ino, within),
-                    (_, target) => Op::Unlink(UnlinkRequest {
-                        caller: caller.clone(),
-                        target,
-                        remover: None,
-                        within,
-                        condition: None,
-                    }),
+                    (_, target) => {
+                        Op::Unlink(UnlinkRequest { caller: caller.clone(), target, within, ..Default::default() })
+                    }
                 };
                 return Some((dir.subtree, entries.iter().map(remove).collect()));
             }

@@ -30,9 +30,9 @@ impl Change {
         self.memory.inodes.iter().map(|staged| (staged.ino, staged.inode.as_deref()))
     }
 
-    /// Returns the inode that the change creates, unless a client has chosen its number.
+    /// Returns the last inode that the change creates, unless a client has chosen its number.
     pub fn new_ino(&self) -> Option<Ino> {
-        self.memory.allocated_ino.map(|allocated| allocated.ino)
+        self.memory.allocated_inos.last().map(|allocated| allocated.ino)
     }
 
     /// Returns true if a transaction brings a file that may be written in objects.

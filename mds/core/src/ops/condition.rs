@@ -23,14 +23,6 @@ fn has_tag(attr: Attr, tag: Digest) -> bool {
     attr.tag() == tag || Attr { tag_ino: 0, tag_version: 0, ..attr }.tag() == tag
 }
 
-/// Gives a directory with a digest three equal times if a removal with a condition has emptied it. So it looks like a new
-/// one, and a gateway can tell it from a directory that a mount has emptied (R149).
-pub(super) fn mark_emptied(condition: Option<&Condition>, dir: &mut Inode) {
-    if condition.is_some() && dir.entries == 0 && dir.digest.is_some() {
-        dir.atime = dir.mtime;
-    }
-}
-
 /// Returns the refusal for a name whose inode only another subtree knows for certain.
 pub(super) fn foreign_inode() -> Interrupt {
     let text = "the file has a hard link in another subtree: replace or remove it without a condition";

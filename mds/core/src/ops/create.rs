@@ -66,12 +66,20 @@ pub(crate) fn create_unnamed(
     Ok((ino, Inode { nlink: 0, dead: true, orphan_of: view.ns.config.subtree.0, ..inode }))
 }
 
-fn check_directory(who: Credentials<'_>, dir: &Inode) -> OpResult<()> {
+/// Checks that the caller may create a name in a directory.
+pub(super) fn check_directory(who: Credentials<'_>, dir: &Inode) -> OpResult<()> {
     // R21: a removed directory takes no new names.
     if dir.dead { Err(Errno::ENOENT.into()) } else { who.check(dir, WRITE | EXECUTE) }
 }
 
-fn new_inode(who: Credentials<'_>, (parent, dir): (Ino, &Inode), kind: FileKind, wanted: NewMode, now: i64) -> Inode {
+/// Returns an empty inode without a name, with the permissions that it gets in a directory.
+pub(super) fn new_inode(
+    who: Credentials<'_>,
+    (parent, dir): (Ino, &Inode),
+    kind: FileKind,
+    wanted: NewMode,
+    now: i64,
+) -> Inode {
     let (gid, mode) = group_and_mode(who, dir, kind, wanted.mode & MODE_BITS);
     let mut inode = Inode {
         kind: kind as i32,

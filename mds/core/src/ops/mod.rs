@@ -6,6 +6,7 @@ pub(crate) mod clone_tree;
 mod close;
 mod condition;
 pub(crate) mod create;
+mod expiry;
 pub(crate) mod flag;
 pub(crate) mod inline_limit;
 mod lend;
@@ -14,6 +15,7 @@ mod lock;
 mod mkdir;
 mod mknod;
 mod open;
+mod parents;
 mod put_file;
 mod read;
 mod read_file;
@@ -93,6 +95,8 @@ fn run(view: &mut View<'_>, operation: &Operation) -> Outcome {
         Some(Op::Statfs(r)) => (statfs::run(v, r).map(Reply::Statfs), None),
         Some(Op::GetInlineLimit(r)) => (inline_limit::get(v, r).map(Reply::GetInlineLimit), path(&r.target)),
         Some(Op::GetUsage(r)) => (usage::run(v, r).map(Reply::GetUsage), path(&r.target)),
+        Some(Op::GetExpiry(r)) => (expiry::get(v, r).map(Reply::GetExpiry), path(&r.target)),
+        Some(Op::SetExpiry(r)) => (expiry::set(v, r).map(Reply::SetExpiry), path(&r.target)),
         Some(Op::ReadTrash(r)) => (trash::run(v, r).map(Reply::ReadTrash), path(&r.target)),
         Some(Op::ListSnapshots(r)) => (snapshots::list(v, r).map(Reply::ListSnapshots), path(&r.target)),
         Some(Op::ChangeSnapshot(r)) => (snapshots::change(v, r).map(Reply::ChangeSnapshot), path(&r.target)),

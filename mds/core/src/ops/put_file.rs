@@ -4,19 +4,24 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_proto::mds::put_file_request::Content;
-use pando_proto::mds::{FileKind, PutFileRequest, PutFileResponse};
-use pando_proto::{Errno, Ino};
+use pando_proto::mds::{FileKind, MovedFile, PutFileRequest, PutFileResponse};
+use pando_proto::{Errno, Error, Ino, is_file_name};
 
-use super::create::{NewMode, create_inode};
+use super::create::{NewMode, check_directory, create_inode, new_inode};
 use super::link::add_name;
-use super::remove::drop_link;
+use super::parents::MissingParents;
+use super::remove::{drop_link, drop_name};
 use super::write_file::check_limit;
 use super::{condition, xattr};
 use crate::cross_subtree::check::check_victim;
-use crate::inode::{Inode, S_ISGID, S_ISUID, attr, is_dir, touch};
+use crate::data::check_writable;
+use crate::inode::{
+    Dentry, Inode, S_ISGID, S_ISUID, attr, is_dir, is_file, is_primary, set_name, touch, touch_content,
+};
 use crate::interrupt::{OpResult, invalid};
-use crate::permission::Credentials;
-use crate::resolve::{Entry, Resolved, entry, find_dir, remote_owner, walk};
+use crate::object_writers::may_be_written;
+use crate::permission::{Credentials, EXECUTE, WRITE};
+use crate::resolve::{Entry, Resolved, Tree, entry, find_dir, remote_owner, walk};
 use crate::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, request: &PutFileRequest) -> OpResult<PutFileResponse> {
@@ -25,23 +30,25 @@ pub(crate) fn run(view: &mut View<'_>, request: &PutFileRequest) -> OpResult<Put
     let mut is_new_dir = false;
     let (ino, mut inode) = match &request.content {
         Some(Content::Data(data)) => {
-            let entry = free_name(view, who, request)?;
+            let (entry, limiting_dir) = free_name(view, who, request)?;
+            check_limit(view, data.len() as u64, limiting_dir)?;
             create_inline(view, who, &entry, mode, data)?
         }
         Some(Content::Unnamed(ino)) => {
-            let entry = free_name(view, who, request)?;
+            let (entry, _) = free_name(view, who, request)?;
             (Ino(*ino), name_unnamed(view, who, &entry, Ino(*ino))?)
         }
-        Some(Content::Directory(_)) => match walk(view, who, request.target.as_ref(), false)? {
-            Resolved::Entry(entry @ Entry { found: None, .. }) => {
+        Some(Content::Moved(source)) => {
+            let (entry, _) = free_name(view, who, request)?;
+            move_file(view, who, &entry, mode, source)?
+        }
+        Some(Content::Directory(_)) => match free_directory_name(view, who, request)? {
+            Some(entry) => {
                 condition::check(request.condition.as_ref(), None)?;
                 is_new_dir = true;
                 create_inode(view, who, &entry, FileKind::Directory, mode)?
             }
-            Resolved::Entry(Entry { found: Some(found), .. }) if found.kind != FileKind::Directory => {
-                return Err(Errno::ENOTDIR.into());
-            }
-            _ => change_directory(view, who, request)?,
+            None => change_directory(view, who, request)?,
         },
         None => return Err(invalid("the request has no content")),
     };
@@ -57,14 +64,33 @@ pub(crate) fn run(view: &mut View<'_>, request: &PutFileRequest) -> OpResult<Put
     Ok(PutFileResponse { attr })
 }
 
-/// Checks the condition, and takes the name from its file. Returns the entry as it is then.
-fn free_name(view: &mut View<'_>, who: Credentials<'_>, request: &PutFileRequest) -> OpResult<Entry> {
-    let mut entry = entry(view, who, request.target.as_ref(), |_| Errno::EISDIR)?;
+/// Returns the name of a directory if it is free.
+fn free_directory_name(view: &mut View<'_>, who: Credentials<'_>, request: &PutFileRequest) -> OpResult<Option<Entry>> {
+    match walk(view, who, request.target.as_ref(), false) {
+        Ok(Resolved::Entry(entry @ Entry { found: None, .. })) => Ok(Some(entry)),
+        Ok(Resolved::Entry(Entry { found: Some(found), .. })) if found.kind != FileKind::Directory => {
+            Err(Errno::ENOTDIR.into())
+        }
+        Ok(_) => Ok(None),
+        Err(stop) => MissingParents::find(view, who, request, stop)?.create(view, who, request.umask).map(Some),
+    }
+}
+
+/// Checks the condition, and takes the name from its file. Returns the entry as it is then, and the deepest directory
+/// above it that has existed before.
+fn free_name(view: &mut View<'_>, who: Credentials<'_>, request: &PutFileRequest) -> OpResult<(Entry, Ino)> {
+    let (base, mut entry) = match entry(view, who, request.target.as_ref(), |_| Errno::EISDIR) {
+        Ok(entry) => (entry.dir, entry),
+        Err(stop) => {
+            let missing = MissingParents::find(view, who, request, stop)?;
+            (missing.base(), missing.create(view, who, request.umask)?)
+        }
+    };
     if entry.slash {
         return Err(Errno::EISDIR.into());
     }
     let condition = request.condition.as_ref();
-    let Some(dentry) = entry.found else { return condition::check(condition, None).map(|()| entry) };
+    let Some(dentry) = entry.found else { return condition::check(condition, None).map(|()| (entry, base)) };
     let victim = check_victim(view, who, false, &entry, dentry)?;
     if condition.is_none_or(|it| it.exists)
         && remote_owner(view, entry.dir, &entry.name, dentry.ino, &victim)?.is_some()
@@ -76,7 +102,7 @@ fn free_name(view: &mut View<'_>, who: Credentials<'_>, request: &PutFileRequest
     drop_link(view, entry.dir, &entry.name, dentry.ino, &victim)?;
     let dir = Arc::make_mut(&mut entry.dir_inode);
     dir.entries = dir.entries.saturating_sub(1);
-    Ok(Entry { found: None, ..entry })
+    Ok((Entry { found: None, ..entry }, base))
 }
 
 fn create_inline(
@@ -87,7 +113,6 @@ fn create_inline(
     data: &Bytes,
 ) -> OpResult<(Ino, Inode)> {
     let size = data.len() as u64;
-    check_limit(view, size, entry.dir)?;
     let (ino, inode) = create_inode(view, who, entry, FileKind::File, mode)?;
     if size > 0 {
         view.put_body(ino, Some(data.clone()));
@@ -104,6 +129,55 @@ fn name_unnamed(view: &mut View<'_>, who: Credentials<'_>, entry: &Entry, ino: I
         return Err(invalid("a put takes only a file that never had a name, and that has one writer at most"));
     }
     add_name(view, who, entry, ino, &inode)
+}
+
+/// Takes a file from its name, and gives it the free one as if it were new (R150).
+fn move_file(
+    view: &mut View<'_>,
+    who: Credentials<'_>,
+    entry: &Entry,
+    mode: NewMode,
+    source: &MovedFile,
+) -> OpResult<(Ino, Inode)> {
+    let dir = Ino(source.dir);
+    if dir == entry.dir || !is_file_name(&source.name) {
+        return Err(invalid("a put moves a file only from a name in another directory"));
+    }
+    if view.owner(dir)?.is_some() {
+        return Err(Errno::EXDEV.into());
+    }
+    let dir_inode = Tree::inode(view, dir)?;
+    if !is_dir(&dir_inode) {
+        return Err(Errno::ENOTDIR.into());
+    }
+    who.check(&dir_inode, WRITE | EXECUTE)?;
+    let busy = || Error::explained(Errno::EBUSY, "the file has changed, or has a writer or a further name".to_owned());
+    let ino = view.lookup(dir, &dir_inode, &source.name)?.ok_or_else(busy)?.ino;
+    let inode = view.child(ino)?;
+    let is_alone = is_file(&inode) && inode.nlink == 1 && is_primary(&inode, dir, &source.name);
+    if !is_alone || may_be_written(view, ino, &inode) || source.tag != Some(attr(ino, &inode).tag()) {
+        return Err(busy().into());
+    }
+    // The file changes its owner and its permissions.
+    if !who.owns(&inode) {
+        return Err(Errno::EPERM.into());
+    }
+    check_writable(view, ino)?;
+    check_directory(who, &entry.dir_inode)?;
+    view.check_living(entry.dir)?;
+    view.check_living(dir)?;
+
+    let now = view.now();
+    let Inode { uid, gid, mode, xattrs, .. } = new_inode(who, (entry.dir, &entry.dir_inode), FileKind::File, mode, now);
+    let mut moved = Inode { uid, gid, mode, xattrs, atime: now, mtime: now, birth_time: now, ..(*inode).clone() };
+    touch(&mut moved, now);
+    set_name(&mut moved, entry.dir, &entry.name);
+    view.put_name(entry.dir, &entry.name, Some(Dentry::new(ino, FileKind::File)));
+    let mut parent = Inode { entries: entry.dir_inode.entries + 1, ..(*entry.dir_inode).clone() };
+    touch_content(&mut parent, now);
+    view.put_inode(entry.dir, Arc::new(parent));
+    drop_name(view, (dir, &dir_inode), &source.name, FileKind::File);
+    Ok((ino, moved))
 }
 
 fn change_directory(view: &mut View<'_>, who: Credentials<'_>, request: &PutFileRequest) -> OpResult<(Ino, Inode)> {

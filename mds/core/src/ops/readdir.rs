@@ -68,7 +68,7 @@ fn list(tree: &mut impl Tree, request: &ReaddirRequest, dir: Ino, inode: &Inode)
             end = false;
             break;
         }
-        match entry_with_attr(tree, who, request, dir, name.clone(), dentry, &mut room) {
+        match entry_with_attr(tree, who, request, (dir, inode), name.clone(), dentry, &mut room) {
             Ok(entry) => entries.push(entry),
             // The loop continues, to find all missing records at once.
             Err(Interrupt::Missing) => missing = true,
@@ -110,7 +110,7 @@ fn entry_with_attr(
     tree: &mut impl Tree,
     who: Credentials<'_>,
     request: &ReaddirRequest,
-    dir: Ino,
+    (dir, dir_inode): (Ino, &Inode),
     name: Bytes,
     dentry: Dentry,
     room: &mut usize,
@@ -136,6 +136,7 @@ fn entry_with_attr(
         body,
         content,
         details,
+        is_protected: who.check_delete(dir_inode, &inode).is_err(),
         ..entry_without_attr(name, dentry)
     })
 }

@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_proto::generation::vintage_of;
+use pando_proto::mds::FileKind;
 use pando_proto::{Errno, Ino};
 
 use crate::clones::replacement::{Unseen, is_remains};
 use crate::cross_subtree::plan::move_to_other_link;
 use crate::data::purge_all;
 use crate::handles::HandleChange;
-use crate::inode::{Inode, in_objects, is_dir, is_file, is_primary, touch};
+use crate::inode::{Inode, in_objects, is_dir, is_file, is_primary, touch, touch_content};
 use crate::interrupt::OpResult;
 use crate::records::Key;
 use crate::trash::{extend_retention, keep_name, retention, save_inode};
@@ -59,6 +60,16 @@ pub(crate) fn drop_link(view: &mut View<'_>, dir: Ino, name: &Bytes, ino: Ino, i
     }
     view.put_inode(ino, Arc::new(left));
     Ok(())
+}
+
+/// Removes a dentry, and stages the change of its directory.
+pub(crate) fn drop_name(view: &mut View<'_>, (dir, dir_inode): (Ino, &Inode), name: &Bytes, kind: FileKind) {
+    view.put_name(dir, name, None);
+    let mut changed = dir_inode.clone();
+    changed.entries = changed.entries.saturating_sub(1);
+    changed.nlink = changed.nlink.saturating_sub(u32::from(kind == FileKind::Directory));
+    touch_content(&mut changed, view.now());
+    view.put_inode(dir, Arc::new(changed));
 }
 
 /// Removes the only name of a directory, which must be empty (rmdir(2)).

@@ -6,11 +6,11 @@ use pando_proto::Errno;
 use pando_proto::mds::{FileKind, RmdirRequest, RmdirResponse};
 
 use super::clone_tree::{await_open_files, may_discard};
-use super::condition;
-use super::remove::{check_within, drop_directory};
+use super::remove::{check_within, drop_directory, drop_name};
+use super::{condition, parents};
 use crate::clones::replacement::{is_remains, remove_remains};
 use crate::cross_subtree::plan::load_target;
-use crate::inode::{Inode, attr, touch_content};
+use crate::inode::{Inode, attr};
 use crate::interrupt::{Interrupt, OpResult};
 use crate::permission::Credentials;
 use crate::resolve::{End, entry, find};
@@ -51,12 +51,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<Rmdir
         if is_discarded { Arc::new(Inode { origin: None, entries: 0, nlink: 2, ..(*inode).clone() }) } else { inode };
     note_remover(view, request.remover.as_ref());
     drop_directory(view, dentry.ino, &inode)?;
-    view.put_name(entry.dir, &entry.name, None);
-    let mut dir = (*entry.dir_inode).clone();
-    dir.entries = dir.entries.saturating_sub(1);
-    dir.nlink = dir.nlink.saturating_sub(1);
-    touch_content(&mut dir, view.now());
-    condition::mark_emptied(request.condition.as_deref(), &mut dir);
-    view.put_inode(entry.dir, Arc::new(dir));
+    drop_name(view, (entry.dir, &entry.dir_inode), &entry.name, FileKind::Directory);
+    parents::remove_emptied(view, who, entry.dir, request.parents)?;
     Ok(RmdirResponse {})
 }

@@ -1,14 +1,11 @@
 //! unlink(2).
 
-use std::sync::Arc;
-
 use pando_proto::Errno;
 use pando_proto::mds::{FileKind, UnlinkRequest, UnlinkResponse};
 
-use super::condition;
-use super::remove::{check_within, drop_link};
+use super::remove::{check_within, drop_link, drop_name};
+use super::{condition, expiry, parents};
 use crate::cross_subtree::plan::{self, load_target};
-use crate::inode::touch_content;
 use crate::interrupt::OpResult;
 use crate::permission::Credentials;
 use crate::resolve::{entry, remote_owner};
@@ -35,16 +32,14 @@ pub(crate) fn run(view: &mut View<'_>, request: &UnlinkRequest) -> OpResult<Unli
         return Err(condition::foreign_inode());
     }
     condition::check(request.condition.as_deref(), Some((dentry.ino, &inode)))?;
+    if let Some(expired) = &request.expired {
+        expiry::check_unchanged(view, expired, (dentry.ino, &inode), home)?;
+    }
     if let Some(home) = home {
         return Err(plan::unlink(view, request, &entry, dentry, home));
     }
     drop_link(view, entry.dir, &entry.name, dentry.ino, &inode)?;
-    view.put_name(entry.dir, &entry.name, None);
-    let mut dir = (*entry.dir_inode).clone();
-    dir.entries = dir.entries.saturating_sub(1);
-    touch_content(&mut dir, view.now());
-    // The removal of a hard link may be a transaction, which marks nothing. The borders of subtrees must not decide.
-    condition::mark_emptied(request.condition.as_deref().filter(|_| inode.nlink == 1), &mut dir);
-    view.put_inode(entry.dir, Arc::new(dir));
+    drop_name(view, (entry.dir, &entry.dir_inode), &entry.name, dentry.kind);
+    parents::remove_emptied(view, who, entry.dir, request.parents)?;
     Ok(UnlinkResponse {})
 }

@@ -110,6 +110,7 @@ impl Ledger {
         if !self.is_counting() {
             return;
         }
+        self.operations += u64::from(!change.inodes.is_empty());
         let none = Totals::default();
         // Only a fill adds names to a directory that has an origin. It may take whole directories below along.
         let is_counted_fill =

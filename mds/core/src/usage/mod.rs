@@ -80,7 +80,9 @@ pub struct Ledger {
     ready: VecDeque<(Key, Changes)>,
     /// The number of changes in `unsettled` and `ready`.
     change_count: usize,
-    /// The sum of these changes.
+    /// The number of the operations that have changed an inode since the counting began in this epoch.
+    operations: u64,
+    /// The sum of the changes in `unsettled` and `ready`.
     unapplied: Totals,
     /// Records `u/`, as the pool has them after the last step. Only steps write these records.
     loaded: FxHashMap<Key, Option<Bytes>>,
@@ -109,6 +111,11 @@ impl Ledger {
     /// Returns true if the subtree is counted.
     pub fn is_counting(&self) -> bool {
         self.since != 0
+    }
+
+    /// Returns numbers that stay the same within one epoch only while no inode of the counted subtree changes.
+    pub(crate) fn change_mark(&self) -> [u64; 2] {
+        [self.since, self.operations]
     }
 
     /// Takes `counted_since` from the map. Another value voids all that was counted. Returns true in that case.

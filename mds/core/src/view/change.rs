@@ -15,6 +15,7 @@ use crate::cache::names::State;
 use crate::cache_delta::CacheDelta;
 use crate::clones;
 use crate::clones::replacement::Unseen;
+use crate::expiry::MAX_LAG_NANOS;
 use crate::inode::{self, Inode, encode, is_file};
 use crate::placement::stored_body;
 use crate::records::{FORMAT, Key, VersionKind};
@@ -32,6 +33,23 @@ fn mark_watched(
     let Some((inode, readers)) = version.inode.as_ref().zip(version.readers.as_ref()) else { return };
     let mark = |number| (Key::ChangeMark(ino.shard(), number), Some(Bytes::from_static(&[FORMAT])));
     records.extend(coverage.watching(inode.stamp, readers).map(mark));
+}
+
+/// Notes the time of the cluster in each inode that a slow clock has just changed (R165). That began at `since`.
+fn note_late_changes(memory: &mut CacheDelta, since: i64, cluster_time: i64) {
+    let late = since..cluster_time - MAX_LAG_NANOS;
+    if late.is_empty() {
+        return;
+    }
+    for inode in memory.inodes.iter_mut().filter_map(|staged| staged.inode.as_mut()) {
+        if late.contains(&inode.ctime) {
+            let inode = Arc::make_mut(inode);
+            inode.received_at = cluster_time;
+            if inode.placed_at == inode.ctime {
+                inode.placed_at = cluster_time;
+            }
+        }
+    }
 }
 
 impl View<'_> {
@@ -182,6 +200,9 @@ impl View<'_> {
             return None;
         }
         let mut memory = Box::new(std::mem::take(&mut self.delta));
+        if self.ctx.cluster_time != 0 {
+            note_late_changes(&mut memory, self.ctx.now.min(self.now), self.ctx.cluster_time);
+        }
         self.keep_range_records(&memory);
         self.keep_clone_records(&mut memory);
         self.keep_versions(&mut memory);

@@ -10,6 +10,7 @@ mod client;
 mod clone_ends;
 mod clones;
 mod data;
+mod expiry;
 mod indexes;
 mod listings;
 mod map;
@@ -101,6 +102,7 @@ pub struct Forest {
     numbers: BTreeMap<Id, u64>,
     sweep: sweep::Sweep,
     trash: trash::Trashes,
+    expiry: expiry::Rules,
     /// The top directories of the clones in the model, each with its end.
     clones: BTreeMap<Id, Option<clone_ends::End>>,
     /// The replaced trees in the model, by the directories of their remains.
@@ -150,6 +152,7 @@ impl Forest {
             numbers: BTreeMap::new(),
             sweep: sweep::Sweep::default(),
             trash: trash::Trashes::default(),
+            expiry: expiry::Rules::default(),
             clones: BTreeMap::new(),
             remains: BTreeMap::new(),
             lent: None,

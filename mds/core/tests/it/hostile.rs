@@ -65,8 +65,11 @@ proptest! {
             ListChanges: pando_proto::mds::ListChangesRequest { target: target.clone(), since: flags, ..Default::default() },
             PutFile: Box::new(pando_proto::mds::PutFileRequest {
                 target: target.clone(), content: Some(pando_proto::mds::put_file_request::Content::Unnamed(a)),
+                parents: flags,
                 ..Default::default()
             }),
+            GetExpiry: pando_proto::mds::GetExpiryRequest { target: target.clone(), ..Default::default() },
+            SetExpiry: Box::new(pando_proto::mds::SetExpiryRequest { target: target.clone(), ..Default::default() }),
             Lend: pando_proto::mds::LendRequest { target: target.clone(), ..Default::default() },
             Borrow: pando_proto::mds::BorrowRequest { target: target.clone(), offset: a, size: b, ..Default::default() },
             Unshare: pando_proto::mds::UnshareRequest { target: target.clone(), ..Default::default() },

@@ -86,3 +86,16 @@ fn r93_only_a_new_file_gets_a_later_body_and_only_one() {
         assert_eq!(records_after(entries), Err(Reason::InvalidRequest));
     }
 }
+
+#[test]
+fn r165_a_change_by_a_slow_clock_gets_the_time_of_the_cluster() {
+    const SECOND: i64 = 1_000_000_000;
+    for (cluster_time, changed_at) in [(SECOND, 5), (3600 * SECOND, 3600 * SECOND)] {
+        let mut rig = Rig::new(config());
+        let entry = creation("new", vec![body(5)]);
+        let outcome = rig.ns.apply_entry(&entry, &Context { cluster_time, ..Context::of_entry(ClientId(1), &entry) });
+        let Outcome::Done(Done { change: Some(change), .. }) = outcome else { panic!("{outcome:?}") };
+        rig.commit(change);
+        assert_eq!((rig.stat("new").ctime, rig.stat("new").changed_at()), (5, changed_at));
+    }
+}

@@ -98,21 +98,61 @@ fn r148_a_caller_can_refuse_all_symlinks() {
     assert_eq!(["d/f", "way/f", "d/last"].map(&mut read), [None, Some(Errno::ELOOP), Some(Errno::ELOOP)]);
 }
 
-#[test]
-fn r149_only_a_removal_with_a_condition_leaves_a_directory_with_equal_times() {
-    for condition in [None, Some(Box::new(Condition::PRESENT))] {
-        let mut rig = Rig::new(config());
-        for op in [put("a", Content::Directory(true)), put("a/b", Content::Directory(true)), write_file("a/b/f", b"")] {
-            rig.ok(op);
-        }
-        let unlink = UnlinkRequest { target: at("a/b/f"), condition: condition.clone(), ..Default::default() };
-        let rmdir = RmdirRequest { target: at("a/b"), condition: condition.clone(), ..Default::default() };
-        for (op, dir) in [(Op::Unlink(unlink), "a/b"), (Op::Rmdir(rmdir), "a")] {
-            rig.ok(op);
-            let Attr { atime, mtime, ctime, .. } = rig.stat(dir);
-            assert_eq!([atime, ctime] == [mtime; 2], condition.is_some(), "{dir}");
-        }
+fn with_parents(op: Op, parents: u32) -> Op {
+    match op {
+        Op::PutFile(request) => Op::PutFile(PutFileRequest { parents, ..*request }.into()),
+        Op::Unlink(request) => Op::Unlink(UnlinkRequest { parents, ..request }),
+        Op::Rmdir(request) => Op::Rmdir(RmdirRequest { parents, ..request }),
+        other => other,
     }
+}
+
+#[test]
+fn r149_the_parents_of_the_deepest_key_come_and_go_in_one_change() {
+    for (content, remove) in [(Content::Data("x".into()), unlink as fn(&str) -> Op), (Content::Directory(true), rmdir)]
+    {
+        let mut rig = Rig::new(config());
+        rig.ok(mkdir("bucket"));
+        rig.flush();
+        let records = rig.store.len();
+        let path = &format!("bucket/{}f", "d/".repeat(511));
+        let too_few = with_parents(put(path, content.clone()), 510);
+        assert_eq!(rig.run_as(ClientId(1), too_few).unwrap_err().errno, Errno::ENOENT);
+        rig.ok(with_parents(put(path, content), 511));
+        assert_eq!((rig.stat(path).digest, rig.stat("bucket/d/d").digest), (DIGEST, Some(Digest::IMPLICIT)));
+        rig.flush();
+        rig.ok(with_parents(remove(path), 512));
+        rig.flush();
+        assert_eq!((rig.stat("bucket").entries, rig.store.len()), (0, records));
+    }
+}
+
+#[test]
+fn r149_a_put_makes_no_parent_with_a_special_name_or_behind_a_symlink() {
+    let mut rig = Rig::new(config());
+    rig.ok(symlink("dangling", "nowhere"));
+    for path in ["new/../f", "new/./f", "new/.snapshots/f", "dangling/new/f", &format!("new/{}", "n".repeat(256))] {
+        assert!(rig.run_as(ClientId(1), with_parents(put(path, Content::Data("x".into())), 9)).is_err(), "{path}");
+    }
+    assert_eq!(rig.stat("").entries, 1);
+}
+
+#[test]
+fn r150_a_put_moves_no_file_whose_writer_may_still_write() {
+    let mut rig = Rig::new(Config { marks_writers: true, ..config() });
+    rig.ok(mkdir("upload"));
+    rig.open("upload/data", 1, W | C);
+    rig.write_at(ClientId(1), 1, 0, &[7; 200]).unwrap();
+    let moved = |rig: &mut Rig| {
+        let source =
+            MovedFile { dir: rig.stat("upload").ino, name: "data".into(), tag: Some(rig.stat("upload/data").tag()) };
+        rig.run_as(ClientId(1), put("f", Content::Moved(source))).err().map(|error| error.errno)
+    };
+    assert_eq!(moved(&mut rig), Some(Errno::EBUSY));
+    rig.ok(close(1));
+    rig.settle_writes();
+    assert_eq!(moved(&mut rig), None);
+    assert_eq!((rig.stat("f").size, rig.stat("f").digest, rig.stat("upload").entries), (200, DIGEST, 0));
 }
 
 #[test]

@@ -89,8 +89,7 @@ impl World {
                 self.compare(step, op, result, expected);
             }
             5 | 6 => {
-                let op =
-                    Op::Unlink(UnlinkRequest { caller, target: at(path), remover: None, within: 0, condition: None });
+                let op = Op::Unlink(UnlinkRequest { caller, target: at(path), ..Default::default() });
                 let result = self.run(&op);
                 let expected = self.rig.model.unlink(now, uid, path);
                 self.compare(step, op, result, expected);

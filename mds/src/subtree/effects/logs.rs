@@ -47,6 +47,7 @@ impl Subtree {
         let context = Context {
             routes: job.raised_routes.clone(),
             limits,
+            cluster_time: self.view.cluster_time(self.now),
             keeping: self.view.keeping(self.now, &self.deps.full_pgs),
             ..Context::of_entry(client, entry)
         };

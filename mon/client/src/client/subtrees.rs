@@ -96,6 +96,11 @@ impl MonClient {
         Ok(Epoch(self.call(attempt!(drop_trash, request)).await?.map_epoch))
     }
 
+    /// Stores or removes the rule by which the files of a subtree expire (R164).
+    pub async fn store_expiry(&self, request: mon::StoreExpiryRequest) -> Result<Epoch, Error> {
+        Ok(Epoch(self.call(attempt!(store_expiry, request)).await?.map_epoch))
+    }
+
     /// Changes the snapshots. Returns the epoch of a map that contains the change.
     pub async fn change_snapshots(&self, request: mon::ChangeSnapshotsRequest) -> Result<Epoch, Error> {
         Ok(Epoch(self.call(attempt!(change_snapshots, request)).await?.map_epoch))

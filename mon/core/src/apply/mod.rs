@@ -7,6 +7,7 @@ mod access;
 mod check;
 mod client;
 mod create;
+mod expiry;
 mod features;
 mod holds;
 mod inos;
@@ -92,6 +93,7 @@ impl ClusterMap {
             Command::ReportQuota(command) => quota::report(self, command),
             Command::SetTrash(command) => trash::set(self, command),
             Command::DropTrash(command) => trash::drop_oldest(self, command),
+            Command::StoreExpiry(command) => expiry::store(self, command),
             Command::ChangeSnapshots(command) => snapshots::change(self, command),
             Command::SetStores(stores) => stores::set(self, stores),
             Command::ConfirmUpload(command) => stores::confirm_upload(self, *command),

@@ -61,7 +61,7 @@ pub(super) fn count_again(map: &mut ClusterMap) {
     update_counting(map);
 }
 
-/// Lets exactly those subtrees be counted that are tracked or have a quota, and all below them.
+/// Lets exactly those subtrees be counted that are tracked or have a quota or an expiry rule, and all below them.
 ///
 /// A subtree is counted anew if its parent has begun later. Otherwise its records would be void after a merge.
 /// A subtree that needs its own totals cannot be merged, so it keeps them.

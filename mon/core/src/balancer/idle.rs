@@ -24,10 +24,10 @@ pub(crate) fn is_automatic(map: &ClusterMap) -> impl Fn(&SubtreeId, &Subtree) ->
     }
 }
 
-/// Returns a test for the subtrees that neither an administrator nor a snapshot needs.
+/// Returns a test for the subtrees that neither an administrator nor a user needs.
 fn is_optional(map: &ClusterMap) -> impl Fn(&SubtreeId, &Subtree) -> bool {
     let is_automatic = is_automatic(map);
-    move |id, subtree| is_automatic(id, subtree) && !map.is_needed_by_snapshots(*id)
+    move |id, subtree| is_automatic(id, subtree) && !map.is_needed_by_users(*id)
 }
 
 /// Returns the subtrees that may be merged: they are optional, and have no children.

@@ -227,6 +227,12 @@ fn mirrors_of<'m>(map: &ClusterMap, root: u64, snapshots: impl Iterator<Item = &
     MirrorStatus::all(map.end_id(Ino(root)), &Vec::from_iter(snapshots.map(describe)))
 }
 
+/// Returns true if a mirror writes the root directory of a subtree.
+pub fn is_target(map: &ClusterMap, subtree: SubtreeId) -> bool {
+    let root = map.subtrees.get(&subtree).map_or(0, |it| it.root.0);
+    mirrors_of(map, root, map.snapshots_of(subtree)).iter().any(|it| matches!(it.role, Role::Target | Role::Promoting))
+}
+
 /// Refuses to remove the last complete state of a target, and a later partial one.
 ///
 /// # Errors

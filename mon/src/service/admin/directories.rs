@@ -1,11 +1,11 @@
-//! The directories that have a quota or a trash, or are tracked: their figures, and the warnings about them.
+//! The directories that have a quota, a trash or an expiry rule, or are tracked: their figures, and the warnings about them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_cluster_map::{ClusterMap, Subtree};
+use pando_cluster_map::{ClusterMap, Subtree, expiry};
 use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
 use pando_proto::mds::{ChildUsage, GetUsageRequest, Quota, Target};
 use pando_proto::mon::{self, DirectoryUsage};
@@ -42,6 +42,7 @@ fn describe(map: &ClusterMap, id: SubtreeId, subtree: &Subtree) -> DirectoryUsag
         subtree: id.0,
         quota: subtree.quota.is_set().then_some(subtree.quota),
         trash_seconds: subtree.trash_seconds,
+        expiry: subtree.expiry.as_deref().map(expiry::describe).unwrap_or_default(),
         is_top: is_counted(subtree)
             && !subtree.parent.and_then(|parent| map.subtrees.get(&parent)).is_some_and(is_counted),
         ..DirectoryUsage::default()
@@ -73,6 +74,18 @@ pub(super) fn list(map: &ClusterMap, loads: &RankLoads) -> Vec<DirectoryUsage> {
     map.subtrees.iter().filter(|(_, subtree)| is_listed(subtree)).map(with_figures).collect()
 }
 
+/// Lists the expiry rules, sorted by path.
+pub(super) fn expiries(map: &ClusterMap) -> Vec<mon::ExpiryReport> {
+    let report = |(id, subtree): (&SubtreeId, &Subtree)| {
+        let rule = subtree.expiry.as_deref()?;
+        let obstacle = expiry::obstacle(map, *id, rule).unwrap_or_default();
+        Some(mon::ExpiryReport { path: subtree_text(map, *id), rule: expiry::describe(rule), obstacle })
+    };
+    let mut reports = Vec::from_iter(map.subtrees.iter().filter_map(report));
+    reports.sort_by(|one, other| one.path.cmp(&other.path));
+    reports
+}
+
 /// Returns the largest directories, sorted by path.
 pub(super) fn largest(mut directories: Vec<DirectoryUsage>) -> Vec<DirectoryUsage> {
     directories
@@ -82,7 +95,7 @@ pub(super) fn largest(mut directories: Vec<DirectoryUsage>) -> Vec<DirectoryUsag
     directories
 }
 
-/// Returns the warnings about quotas and trashes. The cluster counts as healthy all the same.
+/// Returns the warnings about quotas, trashes and expiry rules. The cluster counts as healthy all the same.
 pub(super) fn advice(map: &ClusterMap, directories: &[DirectoryUsage], now: i64) -> Vec<String> {
     let share = |it: &DirectoryUsage| it.quota?.shares(&it.usage?).into_iter().flatten().reduce(f64::max);
     let named = |shares: std::ops::Range<f64>| {
@@ -114,6 +127,19 @@ pub(super) fn advice(map: &ClusterMap, directories: &[DirectoryUsage], now: i64)
     if !paths.is_empty() {
         let cure = "stop the programs that keep deleted files open";
         advice.push(format!("files without a name have reached the quota of {paths}, so writers get EDQUOT: {cure}"));
+    }
+    // The rule of a mirror's target rests on purpose.
+    let is_orphaned = |it: &&DirectoryUsage| {
+        let id = SubtreeId(it.subtree);
+        let rule = map.subtrees.get(&id).and_then(|subtree| subtree.expiry.as_deref());
+        rule.is_some_and(|rule| expiry::obstacle(map, id, rule).is_some() && !expiry::is_in_mirror(map, id))
+    };
+    let paths = names(directories.iter().filter(is_orphaned).map(|it| it.name.clone()));
+    if !paths.is_empty() {
+        advice.push(format!(
+            "nothing expires in {paths}, because the user who has set the rule may not write there any more: set it \
+             again with `pando expiry set`"
+        ));
     }
     let between = |from: i64, to: i64| Duration::from_nanos(to.saturating_sub(from).max(0).cast_unsigned());
     if let Some(trash) = map.trash.filter(|it| it.dropped_at != 0 && between(it.dropped_at, now) < DROP_NOTICE_TIME) {

@@ -80,6 +80,7 @@ fn status(
         [warnings(map, known), store_warnings(&faults), further_problems, jobs::problems(map, &jobs)].concat(),
     );
     mon::GetStatusResponse {
+        expiries: directories::expiries(map),
         cluster_id: Bytes::copy_from_slice(&map.cluster_id),
         map_epoch: map.epoch.0,
         leader_id: leadership.leader,

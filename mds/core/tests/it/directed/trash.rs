@@ -191,8 +191,7 @@ fn r116_an_entry_names_its_remover_with_16_bytes_of_the_program() {
         caller: None,
         target: at("a"),
         remover: Some(told.clone()),
-        within: 0,
-        condition: None,
+        ..Default::default()
     }));
     let deleter = Remover { program: told.program.slice(..16), session: 1, called_at: shell.context.now, ..told };
     shell.ok(mv("c", "b"));

@@ -1,4 +1,4 @@
-//! The random steps for puts, digests and conditions (R148).
+//! The random steps for puts, digests and conditions (R148), and for implicit parents (R149).
 
 use pando_proto::Errno;
 use pando_proto::mds::operation::Op;
@@ -7,6 +7,7 @@ use pando_proto::mds::*;
 
 use super::Forest;
 use super::random::Step;
+use crate::model::Node;
 use crate::random::{bytes_of, caller};
 use crate::rig::{R, W, at};
 
@@ -89,7 +90,86 @@ impl Forest {
             if node.kind == FileKind::File && tag.is_some() && node.digest != tag {
                 return Err(Errno::ECANCELED);
             }
-            forest.model.unlink_with_condition(forest.now, path)
+            forest.model.unlink(forest.now, 0, path)
+        });
+    }
+
+    /// Puts a file up to three levels below a directory.
+    pub fn put_with_parents_step(&mut self, step: Step, dir: &str) {
+        let below = ["p/e", "p/q/e", "p/q/r/f", "e/q/f", "p/f"][step.b % 5];
+        let path = &format!("{dir}{}{below}", if dir.is_empty() { "" } else { "/" });
+        let parents = [3, 3, 1, 2][usize::from(step.x / 2 % 4)];
+        let condition = [Condition::ABSENT, Condition::PRESENT].get(usize::from(step.x / 8 % 8)).copied();
+        let data = bytes_of(step.x, 50);
+        let content = Content::Data(data.clone().into());
+        let op = Op::PutFile(PutFileRequest { condition, parents, ..request(step, path, content) }.into());
+        self.check(step, op, |forest| {
+            // A put that fails makes no parent.
+            let mut model = forest.model.clone();
+            if condition != Some(Condition::PRESENT) {
+                model.make_parents(forest.now, step.uid, path, parents as usize)?;
+            }
+            let id = model.put(forest.now, step.uid, path, condition)?;
+            model.edit(id).data = data;
+            model.edit(id).digest = Some(digest_of(step.x));
+            forest.model = model;
+            Ok(())
+        });
+    }
+
+    pub fn unlink_with_parents_step(&mut self, step: Step, path: &str) {
+        let parents = [9, 9, 1][step.b % 3];
+        let request = UnlinkRequest { caller: caller(step.uid), target: at(path), parents, ..Default::default() };
+        self.note_numbers_on(path);
+        self.check(step, Op::Unlink(request), |forest| forest.unlink_with_parents_in_model(step.uid, path, parents));
+    }
+
+    /// Repeats a removal in the model, after the forest has made it.
+    pub(super) fn unlink_with_parents_in_model(&mut self, uid: u32, path: &str, parents: u32) -> Result<(), Errno> {
+        let dir_path = path.rsplit_once('/').map_or("", |(dir, _)| dir);
+        let has_one_name = self.model.find(0, path, false).is_ok_and(|id| self.model.node(id).nlink == 1);
+        self.model.unlink(self.now, uid, path)?;
+        // The removal of a hard link may be a transaction between subtrees, which leaves the parents alone.
+        if has_one_name || self.stat(dir_path).is_none() {
+            let roots = Vec::from_iter(self.map.values().map(|entry| entry.id));
+            self.model.remove_emptied(self.now, uid, self.model.find(0, dir_path, false)?, parents, &roots);
+        }
+        Ok(())
+    }
+
+    /// Moves a file to a name in another directory by a put, as root.
+    pub fn put_moved_step(&mut self, step: Step, from: &str, to: &str) {
+        let step = Step { uid: 0, ..step };
+        let [(from_dir, name), (to_dir, _)] = [from, to].map(|path| path.rsplit_once('/').unwrap_or(("", path)));
+        let Ok(id) = self.model.find(0, from, false) else { return };
+        if from_dir == to_dir || self.model.is_dir(id) || self.model.find(0, to, false) == Ok(id) {
+            return;
+        }
+        let [Some(dir), Some(file)] = [from_dir, from].map(|path| self.stat(path).and_then(|it| it.attr)) else {
+            return;
+        };
+        let is_stale = step.b.is_multiple_of(5);
+        let tag = Some(if is_stale { Digest::new(99, 0) } else { file.tag() });
+        let content = Content::Moved(MovedFile { dir: dir.ino, name: name.to_owned().into(), tag });
+        self.check(step, Op::PutFile(request(step, to, content).into()), |forest| {
+            let mut model = forest.model.clone();
+            let new = model.put(forest.now, 0, to, None)?;
+            let has_writer = model.handles.values().any(|open| open.id == id && open.write);
+            if is_stale || has_writer || model.node(id).nlink > 1 {
+                return Err(Errno::EBUSY);
+            }
+            // The file takes the place and the attributes of the new one.
+            let fresh = model.nodes.remove(&new).unwrap();
+            *model.edit(fresh.parent).names.values_mut().find(|it| **it == new).unwrap() = id;
+            let source = model.find(0, from_dir, false)?;
+            let source = model.edit(source);
+            source.names.remove(name);
+            (source.mtime, source.ctime) = (forest.now, forest.now);
+            let Node { mode, uid, gid, atime, mtime, ctime, xattrs, .. } = fresh;
+            let digest = Some(digest_of(step.x));
+            *model.edit(id) = Node { mode, uid, gid, atime, mtime, ctime, xattrs, digest, ..model.node(id).clone() };
+            forest.model = model;
+            Ok(())
         });
     }
 }

@@ -115,6 +115,7 @@ impl Forest {
     }
 
     pub(super) fn step(&mut self, step: Step) {
+        self.note_arrivals();
         self.now += 1;
         let (now, uid, x) = (self.now, step.uid, step.x);
         let [path, other] = &[step.a, step.b].map(|number| path_of(&self.model, number));
@@ -146,8 +147,7 @@ impl Forest {
                 self.check(step, op, |forest| forest.model.mkdir(now, uid, path, mode).map(|_| ()));
             }
             9 | 10 | 44 => {
-                let op =
-                    Op::Unlink(UnlinkRequest { caller, target: at(path), remover: None, within: 0, condition: None });
+                let op = Op::Unlink(UnlinkRequest { caller, target: at(path), ..Default::default() });
                 self.check(step, op, |forest| forest.model.unlink(now, uid, path));
             }
             11 => {

@@ -8,6 +8,8 @@ use pando_cluster_map::{ClusterMap, Command};
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_mds_core::trash::{PassedWays, TrashRead};
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::*;
 use pando_proto::mon::{DropTrashRequest, SetTrashRequest};
 use pando_proto::{Errno, Error, Ino, SubtreeId};
@@ -34,6 +36,8 @@ struct Kept {
 pub struct Trashes {
     kept: Vec<Kept>,
     ways: PassedWays,
+    /// The inode numbers of nodes that may lose equal names in one step.
+    numbers: BTreeMap<Id, u64>,
 }
 
 impl Forest {
@@ -46,6 +50,19 @@ impl Forest {
     pub fn drop_trash(&mut self, until: i64) {
         self.command(&Command::DropTrash(DropTrashRequest { until, now: self.now }));
         self.note_ended_entries();
+    }
+
+    /// Prepares for the removal of a path with its parents.
+    pub fn note_numbers_on(&mut self, path: &str) {
+        let names = Vec::from_iter(path.split('/'));
+        for (at, name) in names.iter().enumerate().filter(|(_, name)| names.iter().filter(|it| it == name).count() > 1)
+        {
+            let path = [&names[..at], &[name]].concat().join("/");
+            let op = Op::Stat(StatRequest { target: crate::rig::at(&path), ..Default::default() });
+            if let (Ok(id), Ok(Reply::Stat(found))) = (self.model.find(0, &path, false), self.run(1, 0, op)) {
+                self.trash.numbers.insert(id, found.attr.unwrap().ino);
+            }
+        }
     }
 
     /// Takes the names that the model has just removed. The nearest trash above their directories keeps them.
@@ -74,10 +91,12 @@ impl Forest {
         for (key, value) in self.store.range(Bytes::from_static(b"h")..Bytes::from_static(b"i")) {
             let Key::RemovedName(dir, removal) = key_of(key) else { panic!() };
             // Each step has a time of its own.
-            let is_same =
-                |it: &&mut Kept| it.retention.removed_at == removal.removed_at && removal.name == it.removed.name;
-            let kept =
-                self.trash.kept.iter_mut().find(is_same).unwrap_or_else(|| panic!("no trash covers {removal:?}"));
+            let Trashes { kept, numbers, .. } = &mut self.trash;
+            let is_same = |it: &&mut Kept| {
+                let has_number = numbers.get(&it.removed.id).is_none_or(|ino| *ino == removal.ino.0);
+                it.retention.removed_at == removal.removed_at && removal.name == it.removed.name && has_number
+            };
+            let kept = kept.iter_mut().find(is_same).unwrap_or_else(|| panic!("no trash covers {removal:?}"));
             let retention = decode_record::<RemovedNameRecord>(value).unwrap().retention.unwrap();
             assert_eq!((retention.trash, retention.expires), (kept.retention.trash, kept.retention.expires));
             kept.place =

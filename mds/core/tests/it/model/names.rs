@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use pando_proto::Errno;
-use pando_proto::mds::{Condition, FileKind, RenameMode};
+use pando_proto::mds::{Condition, Digest, FileKind, RenameMode};
 
 use super::{Id, Model, Node, ROOT, Removed, Res, Spot};
 
@@ -116,19 +116,34 @@ impl Model {
         Ok(())
     }
 
-    /// Removes a file as root, with a condition that holds (R149).
-    pub fn unlink_with_condition(&mut self, now: i64, path: &str) -> Res<()> {
-        let spot = self.walk_to_name(0, path)?;
-        let has_one_name = self.node(self.find(0, path, false)?).nlink == 1;
-        self.unlink(now, 0, path)?;
-        if let Spot::Name { dir, .. } = spot
-            && has_one_name
-            && self.node(dir).digest.is_some()
-            && self.node(dir).names.is_empty()
-        {
-            self.edit(dir).atime = now;
+    /// Makes the missing directories of a path as implicit ones, if there are at most so many (R149).
+    pub fn make_parents(&mut self, now: i64, uid: u32, path: &str, most: usize) -> Res<()> {
+        let dirs = Vec::from_iter(path.match_indices('/').map(|(at, _)| &path[..at]));
+        let Some(first) = dirs.iter().position(|dir| self.find(uid, dir, false) == Err(Errno::ENOENT)) else {
+            return Ok(());
+        };
+        if dirs.len() - first > most {
+            return Err(Errno::ENOENT);
+        }
+        for dir in &dirs[first..] {
+            let id = self.mkdir(now, uid, dir, 0o777)?;
+            self.edit(id).digest = Some(Digest::IMPLICIT);
         }
         Ok(())
+    }
+
+    /// Removes up to so many empty implicit directories from `dir` up. Those that `stay` end that (R149).
+    pub fn remove_emptied(&mut self, now: i64, uid: u32, mut dir: Id, most: u32, stay: &[Id]) {
+        for _ in 0..most {
+            let Node { parent, digest, .. } = *self.node(dir);
+            let is_bare = digest == Some(Digest::IMPLICIT) && self.node(dir).names.is_empty();
+            if !is_bare || stay.contains(&dir) || self.check_delete(uid, parent, dir).is_err() {
+                return;
+            }
+            let (name, _) = self.node(parent).names.iter().find(|(_, id)| **id == dir).unwrap();
+            self.delete_name(now, parent, &name.clone());
+            dir = parent;
+        }
     }
 
     pub fn rmdir(&mut self, now: i64, uid: u32, path: &str) -> Res<()> {

@@ -47,15 +47,7 @@ fn s25_a_rank_refuses_foreign_leases_and_inode_numbers() {
         let ino = async |path| c.metadata(path).await.unwrap().ino();
         let (d, t, x) = (ino(D).await, ino(T).await, ino(X).await);
         let target = |base| Some(Target { base, path: "x".into() });
-        let unlink = || {
-            Op::Unlink(mds::UnlinkRequest {
-                caller: None,
-                target: target(d),
-                remover: None,
-                within: 0,
-                condition: None,
-            })
-        };
+        let unlink = || Op::Unlink(mds::UnlinkRequest { caller: None, target: target(d), ..Default::default() });
         let mkdir = || Op::Mkdir(mds::MkdirRequest { caller: None, target: target(t), mode: 0o777, umask: 0 });
         let chmod = mds::SetAttrRequest {
             target: Some(Target { base: t, path: "".into() }),

@@ -20,9 +20,9 @@ use crate::random::{bytes_of, caller, findings};
 use crate::rig::{C, R, W, at, key_of, link, rmdir, symlink, unlink};
 
 /// The number of all kinds of steps.
-pub const STEPS: u8 = 160;
+pub const STEPS: u8 = 172;
 /// The kinds of steps that belong together.
-pub const THEMES: [&[RangeInclusive<u8>]; 14] = [
+pub const THEMES: [&[RangeInclusive<u8>]; 15] = [
     // Names, hard links and renames.
     &[0..=0, 5..=5, 9..=17, 47..=48, 58..=59, 61..=61],
     // Contents, also of open files.
@@ -42,7 +42,9 @@ pub const THEMES: [&[RangeInclusive<u8>]; 14] = [
     // Rollbacks and promotions.
     &[53..=53, 57..=58, 69..=70, 74..=74, 112..=112, 133..=133, 146..=151],
     // Puts and digests.
-    &[0..=0, 15..=15, 23..=23, 53..=53, 152..=159],
+    &[0..=0, 15..=15, 23..=23, 53..=53, 152..=166],
+    // Expiry.
+    &[0..=0, 12..=13, 34..=34, 53..=53, 104..=104, 160..=160, 167..=171],
     // Shared copies.
     &[23..=23, 53..=53, 57..=58, 99..=101, 112..=112, 114..=114],
     // Trashes.
@@ -134,6 +136,17 @@ impl Forest {
             152..=157 => self.put_step(step, [path, file, file, new_name][usize::from(step.what % 4)]),
             158 => self.put_dir_step(step, &existing(&self.model, a, |node| node.kind == FileKind::Directory)),
             159 => self.unlink_if_step(step, file),
+            160..=162 => {
+                self.put_with_parents_step(step, &existing(&self.model, a, |node| node.kind == FileKind::Directory))
+            }
+            163 | 164 => self.unlink_with_parents_step(
+                step,
+                &existing(&self.model, a, |node| is_file(node) && node.digest.is_some()),
+            ),
+            165 => self.unlink_with_parents_step(step, file),
+            166 => self.put_moved_step(step, file, new_name),
+            167 | 168 => self.set_expiry_step(step, subtree),
+            169..=171 => self.expire_step(step),
             61 => {
                 // The symlink leads to a neighbour or up, with or without a slash.
                 let text = format!("{}{}", ["e", "f", "../e", "b", ".."][a % 5], ["", "/"][usize::from(x % 2)]);

@@ -256,6 +256,7 @@ fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
         op!(ListSnapshots, ListSnapshotsRequest),
         op!(ReadTrash, ReadTrashRequest),
         op!(GetUsage, GetUsageRequest),
+        op!(GetExpiry, GetExpiryRequest),
     ];
     let changes = [
         op!(Open, OpenRequest, handle: 1, flags: WRITE | CREATE, is_open: true),
@@ -273,6 +274,9 @@ fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
         op!(RemoveXattr, RemoveXattrRequest, name: "user.a".into()),
         op!(Lock, LockRequest, lock: Some(lock)),
         op!(ChangeSnapshot, ChangeSnapshotRequest, change: Some(mds::change_snapshot_request::Change::Remove("v1".into()))),
+        Op::SetExpiry(
+            mds::SetExpiryRequest { target: Some(target.clone()), max_bytes: Some(1), ..Default::default() }.into(),
+        ),
         op!(Lend, LendRequest),
         op!(Unshare, UnshareRequest),
         rename(target, &at(builds, "stolen")),
@@ -393,13 +397,8 @@ async fn r74_leases_claims_and_logs_stay_within_the_rights() {
             assert_eq!(matches!(placement, Event::Durable(ack) if ack.placement.is_some()), dir == "/data");
             assert!(matches!(client.attach(subtree, &[ino]).await.next().await, Event::Revoked(_)));
 
-            let unlink = Op::Unlink(mds::UnlinkRequest {
-                caller: None,
-                target: Some(at(ino, "small")),
-                remover: None,
-                within: 0,
-                condition: None,
-            });
+            let unlink =
+                Op::Unlink(mds::UnlinkRequest { caller: None, target: Some(at(ino, "small")), ..Default::default() });
             for action in [
                 Action::StoreBody(mds::StoreBody { ino: small, data: "x".into() }),
                 Action::ReserveObjects(mds::ReserveObjects { ino: large, size: 1 << 30, continues: true }),

@@ -52,13 +52,7 @@ async fn r75_a_rank_refuses_each_form_of_root_in_requests_and_logs() {
         for caller in
             [user(0, 7, &[]), user(7, 0, &[]), user(7, 7, &[0]), privileged].map(Some).into_iter().chain([None])
         {
-            let op = Op::Unlink(mds::UnlinkRequest {
-                caller,
-                target: Some(at(builds, "small")),
-                remover: None,
-                within: 0,
-                condition: None,
-            });
+            let op = Op::Unlink(mds::UnlinkRequest { caller, target: Some(at(builds, "small")), ..Default::default() });
             assert_eq!(errno_of(&client.run(tree.builds, op.clone()).await), Some(Errno::EPERM));
             let mut stream = client.attach(tree.builds, &[]).await;
             assert!(stream.acquire(builds, true).await.lease.is_some());

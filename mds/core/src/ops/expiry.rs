@@ -1,0 +1,54 @@
+//! The directory whose expiry rule is read or changed, and the check of an expired file. The rule is in the map (R164).
+
+use pando_proto::mds::{ExpiredFile, GetExpiryRequest, GetExpiryResponse, SetExpiryRequest, SetExpiryResponse};
+use pando_proto::{Errno, Error, Ino, SubtreeId};
+
+use crate::inode::Inode;
+use crate::interrupt::OpResult;
+use crate::object_writers::may_be_written;
+use crate::permission::{Credentials, READ};
+use crate::resolve::find_dir;
+use crate::view::View;
+
+pub(crate) fn get(view: &mut View<'_>, request: &GetExpiryRequest) -> OpResult<GetExpiryResponse> {
+    let mut ino = view.root();
+    // The job asks in this way several times a second, which must not recall a lease.
+    if !request.target.as_ref().is_some_and(|target| target.base == ino.0 && target.path.is_empty()) {
+        let who = Credentials::new(request.caller.as_ref());
+        let (found, inode) = find_dir(view, who, request.target.as_ref(), true)?;
+        who.check(&inode, READ)?;
+        ino = found;
+    }
+    Ok(GetExpiryResponse { ino: ino.0, ..GetExpiryResponse::default() })
+}
+
+pub(crate) fn set(view: &mut View<'_>, request: &SetExpiryRequest) -> OpResult<SetExpiryResponse> {
+    let who = Credentials::new(request.caller.as_ref());
+    let (ino, inode) = find_dir(view, who, request.target.as_ref(), true)?;
+    if inode.dead {
+        return Err(Errno::ENOENT.into());
+    }
+    if !who.owns(&inode) {
+        let text = "only the owner of a directory changes its expiry rule: ask the owner, or root";
+        return Err(Error::explained(Errno::EPERM, text.to_owned()).into());
+    }
+    if request.remover.is_some() && !who.is_root() {
+        return Err(Error::explained(Errno::EPERM, "only root may set a rule for another user".to_owned()).into());
+    }
+    Ok(SetExpiryResponse { ino: ino.0, expiry: None })
+}
+
+/// Refuses to remove a file that is not as its listing has shown it. `home` is the other subtree that owns the inode.
+pub(super) fn check_unchanged(
+    view: &View<'_>,
+    expired: &ExpiredFile,
+    (ino, inode): (Ino, &Inode),
+    home: Option<SubtreeId>,
+) -> OpResult<()> {
+    let is_same = (ino.0, inode.version) == (expired.ino, expired.version) && home.is_none();
+    // A directory that has left and returned has given its files a new arrival.
+    if is_same && view.ns.last_run.path_time <= expired.path_time && !may_be_written(view, ino, inode) {
+        return Ok(());
+    }
+    Err(Error::explained(Errno::ECANCELED, "the file has changed since its listing".to_owned()).into())
+}

@@ -1,0 +1,274 @@
+//! Expiry rules: nothing goes early, outside of its rule or after a change, and all that is due goes (R164).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pando_cluster_map::{Command, NoteTime};
+use pando_mds_core::expiry::{Expirer, check_place, complete_answer};
+use pando_mds_core::sweep::Moment;
+use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Reply;
+use pando_proto::mds::*;
+use pando_proto::mon::StoreExpiryRequest;
+use pando_proto::{Epoch, Error, Ino, SubtreeId};
+
+use super::random::{Step, planted};
+use super::reads::text;
+use super::trash::SECOND;
+use super::{Forest, ROOT_SUBTREE};
+use crate::model::Id;
+
+#[derive(Default)]
+pub struct Rules {
+    expirers: BTreeMap<SubtreeId, Expirer>,
+    /// For each rule: the files by their paths from its directory, each with a time before its arrival there.
+    arrivals: BTreeMap<SubtreeId, BTreeMap<(String, Id), i64>>,
+    /// The start of the last step.
+    noted_at: i64,
+    /// The listings and the failed rounds so far.
+    listings: usize,
+    failures: usize,
+}
+
+fn aged(prefix: &'static str, file_seconds: u64) -> Expiry {
+    Expiry { ages: vec![AgeRule { prefix: prefix.into(), file_seconds, ..Default::default() }], ..Default::default() }
+}
+
+impl Forest {
+    fn set_expiry(&mut self, subtree: SubtreeId, expiry: Option<Expiry>) {
+        self.command(&Command::NoteTime(NoteTime { after: 0, now: 1 }));
+        let expiry_since = self.cluster.subtrees[&subtree].expiry_since.0;
+        self.command(&Command::StoreExpiry(StoreExpiryRequest { subtree: subtree.0, expiry, expiry_since }));
+        // An expirer with an earlier rule may still have a round under way, so it stays for a while.
+        if let Some(expirer) = Expirer::new(&self.cluster, subtree) {
+            self.expiry.expirers.entry(subtree).or_insert(expirer);
+        }
+    }
+
+    pub fn set_expiry_step(&mut self, step: Step, subtree: SubtreeId) {
+        let Step { a, b, x, uid, .. } = step;
+        let max_bytes = [0, 0, 0, 150][b % 4];
+        let rule = Expiry { max_bytes, uid, gid: uid, ..aged(["", "", "a/", "e"][a % 4], 1 + u64::from(x % 2)) };
+        self.set_expiry(subtree, (x % 7 != 0).then_some(rule));
+    }
+
+    fn rule_of(&self, subtree: SubtreeId) -> Option<Arc<Expiry>> {
+        self.cluster.subtrees.get(&subtree)?.expiry.clone()
+    }
+
+    /// Notes the files that have got their paths in the last step.
+    pub(super) fn note_arrivals(&mut self) {
+        let known = std::mem::take(&mut self.expiry.arrivals);
+        for top in self.subtrees().into_iter().filter(|top| self.rule_of(*top).is_some()).collect::<Vec<_>>() {
+            let with_time = |file| {
+                let time = known.get(&top).map_or(0, |known| known.get(&file).copied().unwrap_or(self.expiry.noted_at));
+                (file, time)
+            };
+            let files = self.model.paths_below(self.map[&top].id).into_iter().map(with_time).collect();
+            self.expiry.arrivals.insert(top, files);
+        }
+        self.expiry.noted_at = self.now;
+    }
+
+    fn moment(&self) -> Moment {
+        Moment { wall: self.now, boottime: Duration::from_nanos(self.now as u64) }
+    }
+
+    /// Runs a few rounds of each rule, or lets time pass and runs all of them.
+    pub fn expire_step(&mut self, step: Step) {
+        let is_whole = step.x.is_multiple_of(3);
+        if is_whole {
+            self.now += 4 * SECOND;
+        }
+        for top in Vec::from_iter(self.expiry.expirers.keys().copied()) {
+            if !is_whole {
+                (0..=step.b % 5).for_each(|_| _ = self.expire_once(top));
+                continue;
+            }
+            let (began, failures) = (self.now, self.expiry.failures);
+            self.expire_fully(top);
+            if failures == self.expiry.failures {
+                self.check_nothing_is_due(top, began - 3 * SECOND);
+            }
+        }
+    }
+
+    fn expire_fully(&mut self, top: SubtreeId) {
+        assert!((0..1000).any(|_| !self.expire_once(top)), "R164: the expirer finds no end");
+    }
+
+    /// Returns false if the expirer had nothing to do.
+    fn expire_once(&mut self, top: SubtreeId) -> bool {
+        self.deliver_map();
+        let Some(mut expirer) = self.expiry.expirers.remove(&top) else { return false };
+        let round = expirer.next_round(&self.cluster, self.moment());
+        let has_work = !round.is_empty();
+        let results = Vec::from_iter(round.into_iter().map(|(subtree, op)| self.run_for_expiry(top, subtree, op)));
+        self.expiry.failures += usize::from(expirer.take(&self.cluster, self.moment(), results).is_err());
+        let is_outdated = !expirer.is_in_force(&self.cluster);
+        let next = if is_outdated { Expirer::new(&self.cluster, top) } else { Some(expirer) };
+        self.expiry.expirers.extend(next.map(|next| (top, next)));
+        has_work || is_outdated
+    }
+
+    /// Does what the owner of a subtree does with a request, and repeats a removal in the model.
+    fn run_for_expiry(&mut self, top: SubtreeId, subtree: SubtreeId, op: Op) -> Result<Reply, Error> {
+        self.now += 1;
+        if !self.map.contains_key(&subtree) {
+            return Err(Error::new(pando_proto::Reason::NotOwner, "merged"));
+        }
+        let mut removed = None;
+        if let Op::Unlink(request) = &op {
+            check_place(&self.cluster, subtree, request.expired.as_ref().unwrap())?;
+            let base = self.path_of_id(self.map[&subtree].id).expect("R164: the subtree is in a replaced tree");
+            let below = text(&request.target.as_ref().unwrap().path);
+            let path = if base.is_empty() { below } else { format!("{base}/{below}") };
+            self.note_numbers_on(&path);
+            removed = Some((path, request.clone()));
+        }
+        self.expiry.listings += usize::from(matches!(op, Op::Readdir(_)));
+        let reply = self.follow(0, 0, op, subtree, vec![None])?;
+        if let Some((path, request)) = removed {
+            assert_eq!(self.client.last, subtree, "the owner of a new subtree would refuse this");
+            self.check_expired(top, &path);
+            self.unlink_with_parents_in_model(request.caller.unwrap().uid, &path, request.parents).unwrap();
+            self.note_removed_names();
+            self.note_renamed_clones();
+        }
+        Ok(match reply {
+            Reply::GetExpiry(found) => {
+                // The mark has to change with each new owner, which a real epoch does.
+                let served = &self.served[&subtree];
+                let epoch = Epoch(served.next_batch ^ self.cluster.epoch.0 << 32);
+                Reply::GetExpiry(complete_answer(&self.cluster, &served.ns, Ino(found.ino), epoch, self.now))
+            }
+            other => other,
+        })
+    }
+
+    /// Returns the subtree whose rule is in force for a path.
+    fn rule_over(&self, path: &str) -> Option<SubtreeId> {
+        let dir = self.model.find(0, path.rsplit_once('/').map_or("", |(dir, _)| dir), false).unwrap();
+        self.cluster.with_ancestors(self.subtree_of(dir)).find(|id| self.rule_of(*id).is_some())
+    }
+
+    fn has_writer(&self, id: Id) -> bool {
+        self.model.handles.values().any(|open| open.id == id && open.write)
+    }
+
+    fn check_expired(&self, top: SubtreeId, path: &str) {
+        assert_eq!(self.rule_over(path), Some(top), "R164: {path} is outside of the rule");
+        let id = self.model.find(0, path, false).unwrap();
+        assert!(!self.has_writer(id), "R164: {path} is open for writing");
+        let rule = self.rule_of(top).unwrap();
+        let base = self.path_of_id(self.map[&top].id).unwrap();
+        let below = path[base.len()..].trim_start_matches('/');
+        let arrival = self.expiry.arrivals.get(&top).map_or(0, |known| known[&(below.to_owned(), id)]);
+        let since = self.model.node(id).ctime.max(arrival);
+        let is_due = rule.file_age(below.as_bytes()).is_some_and(|age| since + age.as_nanos() as i64 <= self.now);
+        assert!(is_due || rule.max_bytes > 0, "R164: {path} has gone early");
+    }
+
+    /// Checks that a rule of root has left no plain file that was changed before a time.
+    fn check_nothing_is_due(&self, top: SubtreeId, before: i64) {
+        let Some(rule) = self.rule_of(top).filter(|rule| rule.uid == 0) else { return };
+        let Some(base) = self.path_of_id(self.map[&top].id) else { return };
+        for (below, id) in self.model.paths_below(self.map[&top].id) {
+            let node = self.model.node(id);
+            let path = if base.is_empty() { below.clone() } else { format!("{base}/{below}") };
+            let is_plain = !self.model.is_dir(id) && node.nlink == 1 && !self.has_writer(id) && node.ctime < before;
+            let is_covered =
+                is_plain && rule.file_age(below.as_bytes()).is_some() && self.rule_over(&path) == Some(top);
+            assert!(!is_covered, "R164: {path} has not expired");
+        }
+    }
+
+    fn write_plain(&mut self, path: &str, length: usize) {
+        self.note_arrivals();
+        self.now += 1;
+        self.write_as_program(path, 0, &vec![7; length]);
+    }
+
+    fn expire_after(&mut self, seconds: i64) {
+        self.note_arrivals();
+        self.now += seconds * SECOND;
+        self.check_usage();
+        self.expire_fully(ROOT_SUBTREE);
+    }
+
+    fn files(&self) -> Vec<String> {
+        let paths = self.model.paths_below(crate::model::ROOT).into_iter();
+        let mut files = Vec::from_iter(paths.filter(|(_, id)| !self.model.is_dir(*id)).map(|(path, _)| path));
+        files.sort();
+        files
+    }
+}
+
+#[test]
+fn r164_the_oldest_files_go_until_the_size_fits_and_need_one_walk() {
+    let mut forest = planted(64 << 20);
+    for path in ["d/1", "a/b/2", "3", "a/4", "b/5"] {
+        forest.write_plain(path, 10);
+    }
+    forest.set_expiry(ROOT_SUBTREE, Some(Expiry { max_bytes: 40, ..Default::default() }));
+    forest.expire_after(1);
+    assert_eq!(forest.files(), ["3", "a/4", "a/b/2", "b/5"]);
+    let listings = forest.expiry.listings;
+    // The oldest file becomes the youngest one.
+    forest.write_plain("a/b/2", 10);
+    forest.write_plain("6", 10);
+    forest.expire_after(1);
+    assert_eq!(forest.files(), ["6", "a/4", "a/b/2", "b/5"]);
+    assert_eq!(forest.expiry.listings, listings);
+}
+
+#[test]
+fn r164_a_removal_in_a_subtree_below_counts_before_the_totals_have_it() {
+    let mut forest = planted(64 << 20);
+    forest.split("a", true);
+    for path in ["a/1", "a/2", "3"] {
+        forest.write_plain(path, 10);
+    }
+    forest.set_expiry(ROOT_SUBTREE, Some(Expiry { max_bytes: 20, ..Default::default() }));
+    forest.expire_after(1);
+    assert_eq!(forest.files(), ["3", "a/2"]);
+}
+
+#[test]
+fn r164_an_unchanged_tree_with_nothing_due_is_not_listed_again() {
+    for (rule, remaining) in
+        [(aged("", 100), &["a/1", "b/2"][..]), (aged("d/", 1), &["a/1", "b/2"]), (aged("a/", 1), &["b/2"])]
+    {
+        let mut forest = planted(64 << 20);
+        forest.write_plain("a/1", 10);
+        forest.write_plain("b/2", 10);
+        forest.set_expiry(ROOT_SUBTREE, Some(Expiry { max_bytes: 1000, ..rule }));
+        (0..3).for_each(|_| forest.expire_after(3));
+        let listings = forest.expiry.listings;
+        (0..10).for_each(|_| forest.expire_after(3));
+        assert!(listings > 0 && forest.expiry.listings == listings);
+        assert_eq!(forest.files(), remaining);
+    }
+}
+
+#[test]
+fn r164_a_file_stays_if_it_or_its_directory_has_changed_since_the_listing() {
+    let mut forest = planted(64 << 20);
+    for path in ["a/written", "a/untouched", "b/moved"] {
+        forest.write_plain(path, 10);
+    }
+    forest.set_expiry(ROOT_SUBTREE, Some(aged("", 10)));
+    forest.expire_after(8);
+    forest.write_plain("a/written", 10);
+    for (from, to) in [("b", "away"), ("away", "b")] {
+        forest.note_arrivals();
+        forest.now += 1;
+        let rename = |it: &mut Forest| it.model.rename(it.now, 0, from, to, RenameMode::Replace);
+        forest.check(Step::default(), crate::rig::mv(from, to), rename);
+    }
+    forest.expire_after(4);
+    assert_eq!(forest.files(), ["a/written", "b/moved"]);
+    forest.expire_after(10);
+    assert!(forest.files().is_empty());
+}
