@@ -4,6 +4,7 @@ mod activity;
 mod bench;
 mod csi;
 mod daemon;
+mod expiry;
 pub(crate) mod files;
 pub(crate) mod find;
 mod fsck;
@@ -33,6 +34,7 @@ pub use activity::{SlowArgs, TopArgs};
 pub use bench::BenchArgs;
 pub use csi::CsiCommand;
 pub use daemon::{CacheArgs, MonCommand, OsdArgs, OsdCommand, PgCommand, RankArgs, RankCommand, SessionCommand};
+pub use expiry::{ExpiryCommand, ExpiryLimits};
 pub use files::{
     CatArgs, ChmodArgs, ChownArgs, CpArgs, DuArgs, GetArgs, LnArgs, LsArgs, MkdirArgs, MvArgs, PutArgs, RmArgs,
     StatArgs, XattrCommand,
@@ -164,6 +166,9 @@ pub enum Command {
     /// Keep deleted files for a time, and restore them.
     #[command(subcommand)]
     Trash(TrashCommand),
+    /// Let the cluster delete a directory's files by age, or the oldest ones above a size.
+    #[command(subcommand)]
+    Expiry(ExpiryCommand),
     /// Create, list and roll back snapshots.
     ///
     /// A snapshot is a read-only copy of a directory tree at one moment, found at `DIR/.snapshots/NAME`.
@@ -200,7 +205,7 @@ pub enum Command {
     S3(s3::S3Command),
     /// Export or import the cluster's configuration.
     ///
-    /// It covers settings, users, rights, quotas, trashes and snapshot schedules.
+    /// It covers settings, users, rights, quotas, trashes, expiry rules and snapshot schedules.
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Find files by name, type, size or time.

@@ -11,7 +11,7 @@ use crate::args::Args;
 const GROUPS: &[(&str, &str)] = &[
     ("Everyday commands", "up mount umount status health df run workspace"),
     ("Files, without a mount", "ls cat put get cp mv rm mkdir ln stat find du chmod chown xattr"),
-    ("Snapshots, backups and quotas", "snapshot diff clone trash backup mirror quota"),
+    ("Snapshots, backups and quotas", "snapshot diff clone trash backup mirror quota expiry"),
     ("Mounts and gateways", "update-mount warm bench s3 csi"),
     ("Monitoring and repair", "top slow console cache fsck scrub"),
     ("Security", "secure user session"),
@@ -62,6 +62,8 @@ pando backup /home -- restic backup -x ..
 pando mirror run /home pando://b1,b2,b3/home --every 1m
 pando mirror status
 pando quota set /home/dev --bytes 500G --files 5M
+pando expiry set /ci/cache --age 7d --size 400G
+pando expiry set /scratch --age 30d --dry-run
 pando update-mount /mnt/pando -o cache_bytes=1G
 pando warm /mnt/pando/datasets/train
 pando bench /mnt/pando --seconds 30

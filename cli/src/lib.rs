@@ -188,6 +188,7 @@ async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Df => apart(verbs::df::run(session)).await,
         Command::Du(args) => apart(session.with_client(verbs::du::run, args)).await,
         Command::Quota(command) => apart(session.with_client(verbs::quota::run, command)).await,
+        Command::Expiry(command) => apart(session.with_client(verbs::expiry::run, command)).await,
         Command::Trash(command) => apart(session.with_client(verbs::trash::run, command)).await,
         Command::Snapshot(command) => apart(session.with_client(verbs::snapshot::run, command)).await,
         Command::Diff(args) => apart(verbs::diff::run(session, args)).await,

@@ -1,6 +1,6 @@
 //! `pando config export`. JSON: `format`, `is_secured`, `settings`, `users`, `revoked_names`, `revoked_serials`, and
 //! `directories`, each with `path`, `max_bytes`, `max_files`, `is_tracked`, `trash_seconds`, `schedule` and `rights`,
-//! and with locks `is_schedule_locked` and `locked_snapshots`.
+//! with locks `is_schedule_locked` and `locked_snapshots`, and with an expiry rule `expiry`.
 //!
 //! `pando config import`. JSON: the numbers `settings`, `users` and `directories`.
 
@@ -11,6 +11,7 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
+use pando_client::internal::expiry;
 use pando_client::{Client, QuotaChange, SnapshotSchedule};
 use pando_cluster_map::settings;
 use pando_proto::access::Role;
@@ -19,7 +20,7 @@ use pando_proto::mon::{self, RevokeRequest};
 use pando_proto::rights::{Right, User};
 use pando_proto::{Epoch, Errno};
 
-use self::format::{Config, Directory, FORMAT, Schedule, UserConfig};
+use self::format::{Config, Directory, ExpiryConfig, FORMAT, Schedule, UserConfig};
 use crate::args::{ConfigCommand, QuotaLimits, RightArgs};
 use crate::failure::{Failure, Failures};
 use crate::output::{self, bytes_text, shown, text_of};
@@ -64,6 +65,7 @@ pub async fn export(session: &Session, client: &Client) -> Result<String, Failur
                 .filter(|it| map.has_own_lock(it))
                 .map(|it| it.name.clone())
                 .collect(),
+            expiry: subtree.expiry.as_deref().map(ExpiryConfig::from),
             rights: users.iter().filter_map(of_user).collect(),
             ..Directory::default()
         };
@@ -201,6 +203,9 @@ async fn import_directory(client: &Client, wanted: &Directory) -> Result<(), Fai
     if let Some(Schedule { every_seconds, keep_seconds }) = wanted.schedule {
         let [every, keep] = [every_seconds, keep_seconds].map(Duration::from_secs);
         client.schedule_snapshots(&path, Some(SnapshotSchedule::new(every, keep))).await?;
+    }
+    if let Some(rule) = &wanted.expiry {
+        expiry::change(client, &path, rule.to_request()).await?;
     }
     import_locks(client, &path, wanted).await
 }

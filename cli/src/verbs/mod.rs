@@ -15,6 +15,7 @@ pub mod csi;
 pub mod df;
 pub mod diff;
 pub mod du;
+pub mod expiry;
 pub mod explain;
 pub mod find;
 pub mod fsck;

@@ -6,19 +6,23 @@
 //! `health` (as `pando health` prints it), `feature_level`, `versions` (with `daemon`, and with `version` and
 //! `feature_level`, which are null if the daemon has reported none), `scrub` (as the last object of `pando scrub status`),
 //! `pools` (with `name` and `seconds_until_full`, which is null if the pool is not filling), `jobs` (with `name`, `last_pass`,
-//! `last_error`, `last_error_time`, which are null if there was none, and `overdue`).
+//! `last_error`, `last_error_time`, which are null if there was none, and `overdue`), `expiry_rules` (with `path`, `rule` in
+//! words, and `obstacle`, which is null if the rule acts).
 
 use std::time::Duration;
 
 use pando_cluster_map::Store;
 use pando_proto::ids::hex_id;
-use pando_proto::mon::{DaemonVersion, GetStatusResponse, JobReport, PoolOutlook, StoreReport};
+use pando_proto::mon::{DaemonVersion, ExpiryReport, GetStatusResponse, JobReport, PoolOutlook, StoreReport};
 use serde_json::json;
 
 use crate::failure::Failure;
 use crate::output::{self, bytes_text};
 use crate::session::Session;
 use crate::verbs::{health, scrub};
+
+/// The expiry rules that the text names.
+const MAX_SHOWN_RULES: usize = 5;
 
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let mut status = session.admin()?.status().await?;
@@ -60,6 +64,7 @@ fn json_line(status: &GetStatusResponse) -> Result<(), Failure> {
         "scrub": status.scrub.as_ref().map(scrub::to_json),
         "pools": status.pools.iter().map(|pool| json!({"name": pool.name, "seconds_until_full": pool.seconds_until_full})).collect::<Vec<_>>(),
         "jobs": status.jobs.iter().map(job_json).collect::<Vec<_>>(),
+        "expiry_rules": status.expiries.iter().map(expiry_json).collect::<Vec<_>>(),
         "feature_level": status.feature_level,
         "versions": status.versions.iter().map(version_json).collect::<Vec<_>>(),
     }))
@@ -72,6 +77,15 @@ fn version_json(daemon: &DaemonVersion) -> serde_json::Value {
         "version": version.map(|version| &version.number),
         "feature_level": version.map(|version| version.feature_level),
     })
+}
+
+fn expiry_json(report: &ExpiryReport) -> serde_json::Value {
+    json!({"path": report.path, "rule": report.rule, "obstacle": Some(&report.obstacle).filter(|it| !it.is_empty())})
+}
+
+fn describe_expiry(report: &ExpiryReport) -> String {
+    let state = if report.obstacle.is_empty() { "" } else { " (paused: see `pando expiry ls`)" };
+    format!("{}: {}{state}", report.path, report.rule)
 }
 
 fn job_json(job: &JobReport) -> serde_json::Value {
@@ -156,6 +170,10 @@ fn text(session: &Session, status: &GetStatusResponse) -> Result<(), Failure> {
     }
     if let Some(report) = status.scrub.as_ref().filter(|report| report.pgs > 0) {
         rows.push(("scrub", scrub::summary(report)));
+    }
+    rows.extend(status.expiries.iter().take(MAX_SHOWN_RULES).map(|report| ("expiry", describe_expiry(report))));
+    if let more @ 1.. = status.expiries.len().saturating_sub(MAX_SHOWN_RULES) {
+        rows.push(("expiry", format!("and {more} more: see `pando expiry ls`")));
     }
     rows.extend(status.jobs.iter().map(|job| ("job", describe_job(job))));
     let health = health::of(status);

@@ -176,6 +176,7 @@ function row(directory, total, size) {
     element("b", directory.name),
     share !== undefined && badge(share >= NEARLY_REACHED ? "warning" : "", `quota ${percent(share)}`),
     directory.trash_seconds > 0 && badge("", "trash"),
+    Boolean(directory.expiry) && badge("", "expiry"),
   );
   const tone = directory.index === undefined ? "grey" : "green";
   return part(
@@ -219,8 +220,16 @@ function unnamed({ usage, quota }) {
   return limit(usage?.unnamed_bytes, quota?.unnamed_bytes, bytes);
 }
 
+function nameAndRule(directory) {
+  return [
+    element("b", directory.name),
+    quotaShare(directory) >= 1 && badge("bad", "quota reached"),
+    Boolean(directory.expiry) && element("small", `Files expire: ${directory.expiry}`),
+  ];
+}
+
 const COLUMNS = [
-  ["Directory", "wide", (it) => [element("b", it.name), quotaShare(it) >= 1 && badge("bad", "quota reached")]],
+  ["Directory", "wide", nameAndRule],
   ["Size", "limit", ({ usage, quota }) => limit(usage?.bytes, quota?.bytes, bytes)],
   [
     "Files and directories",
@@ -233,7 +242,7 @@ const COLUMNS = [
 ];
 
 export function quotasAndTrashes(directories) {
-  const rows = directories.filter(({ quota, trash_seconds }) => quota || trash_seconds > 0);
-  const none = "None. See `pando quota --help` and `pando trash --help`.";
+  const rows = directories.filter(({ quota, trash_seconds, expiry }) => quota || trash_seconds > 0 || expiry);
+  const none = "None. See `pando quota --help`, `pando trash --help` and `pando expiry --help`.";
   return card("Quotas and trashes", rows.length > 0 ? table(COLUMNS, rows) : element("p.empty", sentence(none)));
 }

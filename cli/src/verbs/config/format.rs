@@ -5,6 +5,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::PathBuf;
 
+use pando_proto::mds::{AgeRule, AgeRules, Caller, Expiry, SetExpiryRequest};
 use pando_proto::mon::{self, SquashMode};
 use pando_proto::rights::Right;
 use serde::{Deserialize, Serialize};
@@ -61,7 +62,7 @@ pub struct UserConfig {
     as_user: Option<PosixUser>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PosixUser {
     uid: u32,
@@ -100,7 +101,7 @@ fn is_zero(limit: &u64) -> bool {
     *limit == 0
 }
 
-/// A directory with a quota, a trash, a schedule or a right. The number 0 means none.
+/// A directory with a quota, a trash, a schedule, an expiry rule or a right. The number 0 means none.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Directory {
@@ -127,6 +128,9 @@ pub struct Directory {
     /// The names of the snapshots that have locks of their own.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub locked_snapshots: Vec<String>,
+    /// This key is left out without a rule, so that release 0.5 reads the file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expiry: Option<ExpiryConfig>,
     /// The rights by the names of their users.
     #[serde(default)]
     pub rights: BTreeMap<String, Level>,
@@ -137,6 +141,56 @@ pub struct Directory {
 pub struct Schedule {
     pub every_seconds: u64,
     pub keep_seconds: u64,
+}
+
+/// An expiry rule. The user is required, because a rule for root would remove more.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExpiryConfig {
+    #[serde(default)]
+    ages: Vec<AgeConfig>,
+    #[serde(default)]
+    max_bytes: u64,
+    as_user: PosixUser,
+}
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct AgeConfig {
+    id: String,
+    prefix: RawPath,
+    file_seconds: u64,
+    upload_seconds: u64,
+    is_disabled: bool,
+}
+
+impl From<&Expiry> for ExpiryConfig {
+    fn from(rule: &Expiry) -> Self {
+        let of_age = |age: &AgeRule| {
+            let AgeRule { id, prefix, file_seconds, upload_seconds, is_disabled } = age.clone();
+            let prefix = PathBuf::from(OsString::from_vec(prefix.into())).into();
+            AgeConfig { id, prefix, file_seconds, upload_seconds, is_disabled }
+        };
+        let as_user = PosixUser { uid: rule.uid, gid: rule.gid, groups: rule.groups.clone() };
+        Self { ages: rule.ages.iter().map(of_age).collect(), max_bytes: rule.max_bytes, as_user }
+    }
+}
+
+impl ExpiryConfig {
+    pub fn to_request(&self) -> SetExpiryRequest {
+        let of_age = |age: &AgeConfig| {
+            let AgeConfig { file_seconds, upload_seconds, is_disabled, .. } = *age;
+            let prefix = age.prefix.to_path().into_os_string().into_vec().into();
+            AgeRule { id: age.id.clone(), prefix, file_seconds, upload_seconds, is_disabled }
+        };
+        let PosixUser { uid, gid, .. } = self.as_user;
+        SetExpiryRequest {
+            ages: Some(AgeRules { list: self.ages.iter().map(of_age).collect() }),
+            max_bytes: Some(self.max_bytes),
+            remover: Some(Caller { uid, gid, groups: self.as_user.groups.clone(), ..Caller::default() }),
+            ..SetExpiryRequest::default()
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

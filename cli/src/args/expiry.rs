@@ -1,0 +1,78 @@
+//! Arguments of `pando expiry`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use pando_cluster_map::expiry::MAX_AGE;
+use pando_grammar::duration::{self, DAY, SECOND};
+use pando_grammar::size;
+
+#[derive(Subcommand, Clone, Debug)]
+pub enum ExpiryCommand {
+    /// Set or change the rule that deletes files in and below a directory. It applies to existing files too.
+    ///
+    /// Files are deleted with your permissions. A limit that you omit stays unchanged.
+    Set {
+        /// The directory. You must be its owner, or root.
+        dir: PathBuf,
+        #[command(flatten)]
+        limits: ExpiryLimits,
+        /// Only list the files that the new rule would delete now.
+        #[arg(short = 'n', long)]
+        dry_run: bool,
+    },
+    /// List the rules of all directories that you may read, or the rule of one.
+    Ls {
+        /// The directory.
+        dir: Option<PathBuf>,
+    },
+    /// List the files that a directory's rule would delete now, and count those that it cannot delete.
+    Preview {
+        /// The directory with the rule.
+        dir: PathBuf,
+    },
+    /// Remove a directory's rule, including its S3 lifecycle rules.
+    Rm {
+        /// The directory with the rule.
+        dir: PathBuf,
+    },
+}
+
+/// The value 0 removes a limit.
+#[derive(Args, Clone, Copy, Debug)]
+#[group(required = true, multiple = true)]
+pub struct ExpiryLimits {
+    /// Delete files this long after their arrival or last change, such as `12h` or `7d`, or `none`. This replaces the
+    /// directory's S3 lifecycle rules. Default unit: days.
+    #[arg(long, value_name = "TIME", value_parser = parse_age)]
+    pub age: Option<u64>,
+    /// Delete the oldest files while the directory holds more than this, such as `400G`, or `none`.
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    pub size: Option<u64>,
+}
+
+fn is_none(text: &str) -> bool {
+    text.trim().eq_ignore_ascii_case("none")
+}
+
+/// Returns seconds.
+fn parse_age(text: &str) -> Result<u64, String> {
+    if is_none(text) {
+        return Ok(0);
+    }
+    Ok(duration::within(DAY, SECOND..=MAX_AGE)(text)?.as_secs_f64().ceil() as u64)
+}
+
+fn parse_size(text: &str) -> Result<u64, String> {
+    if is_none(text) {
+        return Ok(0);
+    }
+    // Somebody who means gigabytes would lose the whole cache.
+    if text.trim().ends_with(|last: char| last.is_ascii_digit()) {
+        return Err("the size needs a unit: write it like `400G`, or `none` to remove the limit".to_owned());
+    }
+    match size::parse(text)? {
+        0 => Err("0 is not a valid size: write `none` to remove the limit".to_owned()),
+        bytes => Ok(bytes),
+    }
+}
