@@ -2,6 +2,7 @@
 
 mod calls;
 mod checksums;
+mod completion;
 mod conditions;
 mod copies;
 mod cors;
@@ -9,6 +10,7 @@ mod documents;
 mod guard;
 mod hashes;
 mod hosts;
+mod lifecycle;
 mod lists;
 mod multipart;
 mod objects;
@@ -139,6 +141,7 @@ impl S3Access for Handlers {
         let created = cx.s3_path().as_bucket().filter(|_| *operation == "CreateBucket");
         self.hosts.check(guard::text(cx.headers(), "host").unwrap_or_default(), created, user, &self.store).await?;
         hosts::check_call(operation, cx.uri())?;
+        guard::check_lifecycle(operation, cx.uri())?;
         let document = Document::admit(operation, cx.headers(), &self.documents).await?;
         *exchange.document.lock() = document;
         Ok(())

@@ -169,8 +169,7 @@ impl Gateway {
         tokio::select! {
             () = accepting => {}
             () = users.watch() => {}
-            () = sweeps::expire_uploads(&users, &store, upload_expiry) => {}
-            () = sweeps::remove_leftovers(&users, &store, upload_expiry) => {}
+            () = sweeps::run(&users, &store, upload_expiry) => {}
             () = shutdown.stopped() => {}
         }
         drop(port);

@@ -4,40 +4,49 @@ mod buckets;
 mod completions;
 mod draft;
 mod empty_trees;
-mod leftovers;
+mod lifecycle;
 mod listing;
 mod names;
+mod parts;
 mod reads;
+mod slots;
+mod temporaries;
 #[cfg(test)]
 mod tests;
 mod uploads;
 mod writes;
 
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use lru::LruCache;
 use pando_client::internal::{Node, RemovalPurpose, removing_for};
 use pando_client::{Client, Digest, Errno};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{Attr, FileKind, ReaddirRequest, ReaddirResponse};
+use parking_lot::Mutex;
 
 pub(crate) use self::buckets::Buckets;
 use self::completions::Completions;
 pub(crate) use self::draft::{Draft, WRITE_PIECE_BYTES};
 pub(crate) use self::listing::{Listed, Query};
 pub(crate) use self::names::{BUCKET_NAME_RULE, Key, is_bucket_name};
+pub(crate) use self::parts::{MAX_PARTS, Part, changed_part};
 pub(crate) use self::reads::{Content, Object};
-pub(crate) use self::uploads::{MAX_PARTS, Part, Upload};
+pub(crate) use self::slots::SharedFile;
+pub(crate) use self::temporaries::Sightings;
+pub(crate) use self::uploads::Upload;
 use crate::error::{Code, Error, Result, if_present};
 use crate::memory::Memory;
 
 /// The digest of a directory that exists only for the keys below it.
 const IMPLICIT: Digest = Digest::IMPLICIT;
 /// So often a call begins again while others change its key or its directories.
-const MAX_ATTEMPTS: usize = 100;
+pub(crate) const MAX_ATTEMPTS: usize = 100;
 /// The mask of access(2).
 const MAY_READ_AND_SEARCH: u32 = 5;
 
@@ -46,12 +55,19 @@ const MAY_READ_AND_SEARCH: u32 = 5;
 pub(crate) struct Store {
     pub root: Arc<Path>,
     pub memory: Memory,
+    pub sightings: Sightings,
     completions: Completions,
+    hashes: Hashes,
 }
+
+/// The MD5s of files from mounts, by the tags and ctimes of these files.
+type Hashes = Arc<Mutex<LruCache<(u128, i64), Digest>>>;
+const MAX_HASHES: NonZeroUsize = NonZeroUsize::new(1 << 16).unwrap();
 
 impl Store {
     pub fn new(root: &Path, memory: Memory) -> Self {
-        Self { root: root.into(), memory, completions: Completions::default() }
+        let hashes = Arc::new(Mutex::new(LruCache::sparse(MAX_HASHES)));
+        Self { root: root.into(), memory, sightings: Sightings::default(), completions: Completions::default(), hashes }
     }
 
     pub fn buckets_of(&self, client: &Client) -> Result<Buckets> {
@@ -65,8 +81,7 @@ impl Store {
 pub(crate) struct Bucket {
     client: Client,
     dir: PathBuf,
-    pub memory: Memory,
-    completions: Completions,
+    pub store: Store,
 }
 
 /// Returns true for a directory that a client has put as the key `name/`.
@@ -101,6 +116,15 @@ impl Bucket {
     /// Returns the path of a checked key, or of a name of the gateway.
     fn path(&self, key: &str) -> PathBuf {
         if key.is_empty() { self.dir.clone() } else { self.dir.join(key.trim_matches('/')) }
+    }
+
+    /// Returns the MD5 of a file, if the gateway has read this content before.
+    pub fn known_hash(&self, file: &Attr) -> Option<Digest> {
+        self.store.hashes.lock().get(&(file.tag().bits(), file.ctime)).copied()
+    }
+
+    pub fn note_hash(&self, file: &Attr, md5: Digest) {
+        self.store.hashes.lock().put((file.tag().bits(), file.ctime), md5);
     }
 
     async fn stat(&self, key: &str) -> Result<Option<Attr>> {

@@ -7,7 +7,7 @@ use http::{HeaderMap, Uri};
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result, TrailingHeaders};
 
-use super::{Exchange, Handlers, guard, lists, multipart, objects};
+use super::{Exchange, Handlers, completion, guard, lifecycle, lists, multipart, objects};
 use crate::error::{Code, Result};
 use crate::headers::{CHECKSUM_PREFIX, Headers, USER_PREFIX};
 use crate::store::Buckets;
@@ -129,6 +129,13 @@ calls! {
     "HeadBucket": lists::head_bucket(HeadBucketInput) -> HeadBucketOutput;
     "GetBucketLocation": lists::get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;
     "GetBucketVersioning": lists::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
+    "GetBucketLifecycleConfiguration":
+        lifecycle::get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput)
+            -> GetBucketLifecycleConfigurationOutput;
+    "PutBucketLifecycleConfiguration":
+        lifecycle::put_bucket_lifecycle_configuration(PutBucketLifecycleConfigurationInput)
+            -> PutBucketLifecycleConfigurationOutput;
+    "DeleteBucketLifecycle": lifecycle::delete_bucket_lifecycle(DeleteBucketLifecycleInput) -> DeleteBucketLifecycleOutput;
     "ListBuckets": lists::list_buckets(ListBucketsInput) -> ListBucketsOutput;
     "ListObjects": lists::list_objects(ListObjectsInput) -> ListObjectsOutput;
     "ListObjectsV2": lists::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output;
@@ -141,5 +148,5 @@ calls! {
     "ListParts": multipart::list_parts(ListPartsInput) -> ListPartsOutput;
     "AbortMultipartUpload": multipart::abort_multipart_upload(AbortMultipartUploadInput) -> AbortMultipartUploadOutput;
     "CompleteMultipartUpload":
-        multipart::complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput;
+        completion::complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput;
 }

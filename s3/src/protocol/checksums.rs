@@ -1,6 +1,7 @@
 //! The checksums of S3. The library parses them, and verifies none.
 
 use base64_simd::STANDARD as BASE64;
+use crc_fast::CrcAlgorithm;
 use s3s::checksum::ChecksumHasher;
 use s3s::crypto::Checksum;
 
@@ -69,6 +70,63 @@ impl Algorithm {
     }
 }
 
+/// The CRC of a whole object, from the stored CRCs of its parts.
+pub(super) struct Combiner {
+    algorithm: Algorithm,
+    /// The CRC of the parts so far, unless one of them has none.
+    sum: Option<u64>,
+}
+
+impl Combiner {
+    pub fn new(algorithm: Algorithm) -> Self {
+        Self { algorithm, sum: Some(0) }
+    }
+
+    /// Returns the library's name of the algorithm, and the bytes of a sum. Hashes cannot be combined.
+    fn crc(&self) -> Option<(CrcAlgorithm, usize)> {
+        match self.algorithm {
+            Algorithm::Crc32 => Some((CrcAlgorithm::Crc32IsoHdlc, 4)),
+            Algorithm::Crc32c => Some((CrcAlgorithm::Crc32Iscsi, 4)),
+            Algorithm::Crc64Nvme => Some((CrcAlgorithm::Crc64Nvme, 8)),
+            Algorithm::Sha1 | Algorithm::Sha256 => None,
+        }
+    }
+
+    pub fn add_part(&mut self, part: &Headers, length: u64) {
+        let stored = part.get(self.algorithm.header()).and_then(|it| BASE64.decode_to_vec(it).ok());
+        let of_part = stored.map(|bytes| bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)));
+        self.sum = match (self.crc(), self.sum, of_part) {
+            (Some((crc, _)), Some(before), Some(of_part)) => {
+                Some(crc_fast::checksum_combine(crc, before, of_part, length))
+            }
+            _ => None,
+        };
+    }
+
+    /// Compares the checksum with the client's, and stores it. Returns false if only the bytes can give it.
+    pub fn finish(&self, expected: Option<&str>, headers: &mut Headers) -> Result<bool> {
+        let Some(((_, length), sum)) = self.crc().zip(self.sum) else { return Ok(false) };
+        let sum = BASE64.encode_to_string(&sum.to_be_bytes()[8 - length..]);
+        store(self.algorithm, sum, None, expected, headers).map(|()| true)
+    }
+}
+
+/// Compares a checksum with the client's, and stores it. A composite one has the number of its `parts`.
+fn store(
+    algorithm: Algorithm,
+    bare: String,
+    parts: Option<u32>,
+    expected: Option<&str>,
+    headers: &mut Headers,
+) -> Result<()> {
+    let sum = parts.map_or_else(|| bare.clone(), |parts| format!("{bare}-{parts}"));
+    if expected.is_some_and(|expected| expected != sum && expected != bare) {
+        return Err(Code::BadDigest.because(format!("`{}` does not match the content", algorithm.header())));
+    }
+    headers.set(algorithm.header(), sum);
+    Ok(())
+}
+
 /// A checksum of the bytes so far, if one is wanted.
 pub(super) struct Summer(Option<(Algorithm, Box<ChecksumHasher>)>);
 
@@ -104,11 +162,6 @@ impl Summer {
         let Some((algorithm, hasher)) = self.0 else { return Ok(()) };
         let mut sums = hasher.finalize();
         let bare = fields!(sums).into_iter().find_map(Option::take).unwrap_or_default();
-        let sum = parts.map_or_else(|| bare.clone(), |parts| format!("{bare}-{parts}"));
-        if expected.is_some_and(|expected| expected != sum && expected != bare) {
-            return Err(Code::BadDigest.because(format!("`{}` does not match the content", algorithm.header())));
-        }
-        headers.set(algorithm.header(), sum);
-        Ok(())
+        store(algorithm, bare, parts, expected, headers)
     }
 }

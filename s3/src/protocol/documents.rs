@@ -26,6 +26,10 @@ const EXPANSION: u64 = 8;
 const LISTING_BYTES: u64 = 1 << 20;
 const RECEIVE_LIMIT: Duration = Duration::from_secs(30);
 
+/// The operations whose requests have a document.
+const WITH_DOCUMENT: [&str; 4] =
+    ["CreateBucket", "DeleteObjects", "CompleteMultipartUpload", "PutBucketLifecycleConfiguration"];
+
 /// The document of one request.
 #[derive(Default)]
 pub(super) struct Document {
@@ -37,7 +41,7 @@ pub(super) struct Document {
 impl Document {
     /// Waits for the memory that an operation needs for its documents.
     pub async fn admit(operation: &str, headers: &HeaderMap, memory: &Memory) -> Result<Self> {
-        if !matches!(operation, "CreateBucket" | "DeleteObjects" | "CompleteMultipartUpload") {
+        if !WITH_DOCUMENT.contains(&operation) {
             let bytes = if operation.starts_with("List") { LISTING_BYTES } else { 0 };
             return Ok(Self { reserved: memory.reserve(bytes).await?, received: None });
         }
@@ -82,7 +86,8 @@ impl Document {
             return Err(Code::BadDigest.because("`Content-MD5` does not match the document"));
         }
         // The checksum of a completion is that of its object.
-        let algorithm = announced_algorithm(call)?.filter(|_| operation == "DeleteObjects");
+        let algorithm = announced_algorithm(call)?
+            .filter(|_| operation != "CompleteMultipartUpload" && operation != "CreateBucket");
         let mut summer = Summer::new(algorithm);
         summer.update(&body);
         summer.finish(algorithm.and_then(|it| call.header(it.header())), None, &mut Headers::default())

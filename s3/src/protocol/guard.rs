@@ -16,7 +16,7 @@ const MAX_PARAMETERS: usize = 100;
 /// The library takes a repeated header for a missing one.
 const SINGLE_HEADERS: [&str; 5] = ["host", "authorization", "content-type", "if-match", "if-none-match"];
 /// The parameters that a change may have. With another one, the library might take it for a plain PUT or DELETE.
-const PARAMETERS_OF_CHANGES: [&str; 5] = ["delete", "partNumber", "uploadId", "uploads", "versionId"];
+const PARAMETERS_OF_CHANGES: [&str; 6] = ["delete", "lifecycle", "partNumber", "uploadId", "uploads", "versionId"];
 const ANONYMOUS_OPERATIONS: [&str; 6] =
     ["GetObject", "HeadObject", "ListObjects", "ListObjectsV2", "HeadBucket", "GetBucketLocation"];
 /// The starts of the headers that ask for a promise which the gateway would not keep.
@@ -65,6 +65,14 @@ pub(super) fn check_anonymous(operation: &str, uri: &Uri) -> Result<()> {
     // With `response-content-type`, a link could turn any object into a web page.
     let sets_headers = parameters(uri).any(|(name, _)| name.starts_with("response-"));
     if ANONYMOUS_OPERATIONS.contains(&operation) && !sets_headers { Ok(()) } else { Err(unsigned()) }
+}
+
+/// Refuses `lifecycle` in a request that the library takes for another call, such as the DELETE of a key.
+pub(super) fn check_lifecycle(operation: &str, uri: &Uri) -> Result<()> {
+    if parameters(uri).any(|(name, _)| name == "lifecycle") && !operation.contains("Lifecycle") {
+        return Err(Code::InvalidRequest.because("only a bucket has a lifecycle: leave the key out"));
+    }
+    Ok(())
 }
 
 pub(super) fn check(head: &Parts, allows_anonymous: bool) -> Result<()> {

@@ -2,34 +2,61 @@
 
 use base64_simd::STANDARD as BASE64;
 use futures_util::TryStreamExt as _;
-use pando_proto::mds::Attr;
+use pando_proto::mds::{Attr, Digest};
 use s3s::crypto::{Checksum as _, Md5};
 
 use super::payload::to_digest;
 use crate::error::{Error, Result};
 use crate::headers::{ENCODING, Headers, USER_PREFIX};
-use crate::store::{Bucket, Key, Object};
+use crate::store::{Bucket, Key, MAX_ATTEMPTS, Object, WRITE_PIECE_BYTES};
 
-/// A larger file is not read for its hash, because most clients send a HEAD before they read a range.
+/// A larger file is read for its hash only for the sync tools, because most clients send a HEAD before they read a range.
 const MAX_HASHED_BYTES: u64 = 4 << 20;
 
-pub(super) fn is_hashable(attr: &Attr) -> bool {
+fn is_small_without_digest(attr: &Attr) -> bool {
     attr.digest.is_none() && attr.size <= MAX_HASHED_BYTES
 }
 
-/// Reads the object of a key. Its headers then have its hash, and all that were stored with the same content.
-pub(super) async fn find_hashed(bucket: &Bucket, key: Key<'_>) -> Result<Object> {
-    let (mut object, content) = bucket.get(key, &|size| 0..if size <= MAX_HASHED_BYTES { size } else { 0 }).await?;
-    if !is_hashable(&object.attr) {
-        return Ok(object);
+/// Returns true if the HEAD of a file gets its hash. Only rclone and s3cmd read that, and s3cmd names no user agent.
+pub(super) fn is_wanted(attr: &Attr, user_agent: Option<&str>) -> bool {
+    let is_sync_tool = user_agent.is_none_or(|name| name.starts_with("rclone") || name.starts_with("s3cmd"));
+    is_small_without_digest(attr) || attr.digest.is_none() && is_sync_tool
+}
+
+/// Returns the MD5 of a file that was just found, or `None` if the key has another one by now.
+async fn hash_of(bucket: &Bucket, key: Key<'_>, file: &Attr) -> Result<Option<Digest>> {
+    if let known @ Some(_) = bucket.known_hash(file) {
+        return Ok(known);
+    }
+    let (read, content) = bucket.get(key, &|size| 0..size).await?;
+    if read.attr.tag() != file.tag() {
+        return Ok(None);
     }
     let mut md5 = Md5::new();
-    let mut pieces = content.pieces(MAX_HASHED_BYTES);
+    let mut pieces = content.pieces(WRITE_PIECE_BYTES);
     while let Some(piece) = pieces.try_next().await? {
         md5.update(&piece);
     }
     let digest = to_digest(md5, 0);
+    bucket.note_hash(file, digest);
+    Ok(Some(digest))
+}
 
+/// Gives the object of a key its hash, and all headers that were stored with the same content.
+pub(super) async fn add_hash(bucket: &Bucket, key: Key<'_>, mut object: Object) -> Result<Object> {
+    for _ in 0..MAX_ATTEMPTS {
+        if object.attr.digest.is_some() {
+            return Ok(object);
+        }
+        match hash_of(bucket, key, &object.attr).await? {
+            Some(digest) => return Ok(with_hash(object, digest)),
+            None => object = bucket.find(key).await?,
+        }
+    }
+    Err(Error::changing())
+}
+
+fn with_hash(mut object: Object, digest: Digest) -> Object {
     // The first header is that of rclone, and the second one that of s3cmd.
     object.headers.set(&format!("{USER_PREFIX}md5chksum"), BASE64.encode_to_string(digest.bits().to_be_bytes()));
     object.headers.set(&format!("{USER_PREFIX}s3cmd-attrs"), format!("md5:{:032x}", digest.bits()));
@@ -37,21 +64,19 @@ pub(super) async fn find_hashed(bucket: &Bucket, key: Key<'_>) -> Result<Object>
     if stored.has_stamp(digest) {
         object.headers.0.extend(stored.0);
     }
-    Ok(object)
+    object
 }
 
 /// Gives an object the encoding with which its content was stored. After `cp -a` or a restore, only the hash shows that the
 /// content is still the same.
 pub(super) async fn recover_encoding(bucket: &Bucket, key: Key<'_>, object: &mut Object) -> Result<()> {
-    if is_hashable(&object.attr)
-        && object.headers.get(ENCODING).is_none()
-        && Headers::decode(&object.xattr).get(ENCODING).is_some()
-    {
-        let hashed = Box::pin(find_hashed(bucket, key)).await?;
-        if hashed.attr.tag() != object.attr.tag() {
-            return Err(Error::changing());
-        }
-        if let Some(encoding) = hashed.headers.get(ENCODING) {
+    if !is_small_without_digest(&object.attr) || object.headers.get(ENCODING).is_some() {
+        return Ok(());
+    }
+    let stored = Headers::decode(&object.xattr);
+    if let Some(encoding) = stored.get(ENCODING) {
+        let digest = Box::pin(hash_of(bucket, key, &object.attr)).await?.ok_or_else(Error::changing)?;
+        if stored.has_stamp(digest) {
             object.headers.set(ENCODING, encoding);
         }
     }

@@ -35,7 +35,7 @@ pub(super) async fn put_object(call: &mut Call, input: PutObjectInput) -> Result
     let mut headers = call.object_headers()?;
     let payload = Payload::new(call, input.body)?;
     let mut draft = bucket.draft(key, payload.length).await?;
-    let digest = payload.receive(&mut draft, &bucket.memory, &mut headers).await?;
+    let digest = payload.receive(&mut draft, &bucket.store.memory, &mut headers).await?;
     let made = bucket.put(key, draft, (digest, &headers), condition).await?;
     let mut output = PutObjectOutput { e_tag: etag_of(&made), ..Default::default() };
     checksums::fill(fields!(output), &headers);
@@ -106,8 +106,8 @@ pub(super) async fn head_object(call: &mut Call, input: HeadObjectInput) -> Resu
     let bucket = call.buckets.get(&input.bucket)?;
     let key = Key::to_read(&input.key)?;
     let mut object = bucket.find(key).await?;
-    if hashes::is_hashable(&object.attr) {
-        object = Box::pin(hashes::find_hashed(&bucket, key)).await?;
+    if hashes::is_wanted(&object.attr, call.header("user-agent")) {
+        object = Box::pin(hashes::add_hash(&bucket, key, object)).await?;
     }
     let range = match input.part_number {
         Some(number) => part_of(&object, number)?.0,
@@ -210,7 +210,9 @@ pub(super) async fn copy_object(call: &mut Call, input: CopyObjectInput) -> Resu
     if is_own_source && has_one_name && call.header(ALGORITHM_HEADER).is_none() && bucket.may_write(key).await? {
         return bucket.replace_headers(key, source, headers, condition).await.map(copied);
     }
-    bucket.precheck(key, condition).await?;
+    if condition.is_some() {
+        bucket.state_before_copy(key, condition).await?;
+    }
     // New metadata must not bring old bytes back. A client without such a condition just tries again.
     let is_own_condition = is_own_source && condition.is_none_or(|it| it == Condition::PRESENT);
     if is_own_condition {

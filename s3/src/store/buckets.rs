@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pando_client::internal::uid_of;
@@ -29,8 +29,7 @@ impl Buckets {
         if !is_bucket_name(name) {
             return Err(Code::InvalidBucketName.because(BUCKET_NAME_RULE));
         }
-        let Store { root, memory, completions } = self.store.clone();
-        Ok(Bucket { client: self.client.clone(), dir: root.join(name), memory, completions })
+        Ok(Bucket { client: self.client.clone(), dir: self.store.root.join(name), store: self.store.clone() })
     }
 
     /// Returns the buckets to which the user has a right, by name.
@@ -66,7 +65,7 @@ impl Buckets {
 
     /// Returns the names of the buckets that a gateway may clean up by itself. A change in the target of a mirror would
     /// stop that mirror (R147).
-    pub async fn to_sweep(&self) -> Result<Vec<String>> {
+    async fn to_sweep(&self) -> Result<Vec<String>> {
         for dir in self.store.root.ancestors() {
             if pando_mirror::is_target(&self.client, dir).await? {
                 return Ok(Vec::new());
@@ -81,11 +80,17 @@ impl Buckets {
         Ok(names)
     }
 
-    /// Removes the uploads that have got no part for some time, as far as the user may.
-    pub async fn expire_uploads(&self, age: Duration) -> Result<()> {
+    /// Removes the uploads that have got no part for some time, and the abandoned temporary files in the top directories
+    /// and in the `sighted` ones, as far as the user may.
+    pub async fn sweep(&self, age: Duration, sighted: &BTreeSet<PathBuf>) -> Result<()> {
         let mut outcome = Ok(());
         for name in self.to_sweep().await? {
-            outcome = outcome.and(self.get(&name)?.expire_uploads(age).await);
+            let bucket = self.get(&name)?;
+            outcome = outcome.and(bucket.expire_uploads(age).await);
+            let below = sighted.iter().filter_map(|dir| dir.strip_prefix(&bucket.dir).ok()?.to_str());
+            for dir in BTreeSet::from_iter(below.chain([""])) {
+                outcome = outcome.and(bucket.remove_temporaries(dir).await);
+            }
         }
         outcome
     }
@@ -107,10 +112,19 @@ impl Bucket {
 
     /// Removes a bucket without keys, with its uploads and its empty directories.
     pub async fn remove(&self) -> Result<()> {
-        self.head().await?;
+        let found = self.head().await?;
         // The first attempt shows whether the user may remove the bucket at all.
+        let mut ages = Vec::new();
         match self.client.remove_dir(&self.dir).await {
             Err(error) if error.errno() == Errno::ENOTEMPTY => {}
+            Err(error) if error.errno() == Errno::EBUSY => {
+                // In S3, lifecycle rules go with their bucket.
+                let rule = self.expiry().await?;
+                if rule.ages.is_empty() || !self.is_fixed_only_by_ages(found.ino) {
+                    return Err(error.into());
+                }
+                ages = rule.ages;
+            }
             outcome => return if_present(outcome).map(drop),
         }
         if !self.list(&Query::default(), 1).await?.is_empty() {
@@ -118,6 +132,23 @@ impl Bucket {
         }
         let tree = self.find_empty_tree("").await?.ok_or_else(not_empty)?;
         self.expire_uploads(Duration::ZERO).await?;
-        if self.remove_empty_tree(tree).await? { Ok(()) } else { Err(not_empty()) }
+        if !ages.is_empty() {
+            self.set_ages(Vec::new()).await?;
+        }
+        let outcome =
+            self.remove_empty_tree(tree).await.and_then(|is_gone| is_gone.then_some(()).ok_or_else(not_empty));
+        if outcome.is_err() && !ages.is_empty() {
+            self.set_ages(ages).await?;
+        }
+        outcome
+    }
+
+    /// Returns false if the map shows another setting that keeps the directory with this number.
+    fn is_fixed_only_by_ages(&self, ino: u64) -> bool {
+        let map = self.client.map();
+        map.subtrees.values().filter(|it| it.root.0 == ino).all(|it| {
+            let has_size = it.expiry.as_ref().is_some_and(|rule| rule.max_bytes > 0);
+            !has_size && !it.quota.is_set() && !it.is_tracked && it.trash_seconds == 0
+        })
     }
 }

@@ -22,8 +22,13 @@ pub(crate) struct Draft {
     /// The file, unless the content may fit inline.
     file: Option<Arc<File>>,
     small: Bytes,
+    /// The offset of the next byte.
     length: u64,
     writes: JoinSet<pando_client::Result<()>>,
+    /// The content is a range of a file that has a name, and perhaps earlier bytes there (R150).
+    is_range: bool,
+    /// A write has failed, so it may still arrive.
+    has_failed: bool,
 }
 
 impl Bucket {
@@ -55,6 +60,17 @@ impl Bucket {
 }
 
 impl Draft {
+    /// Begins a content that goes into an open file, from an offset on.
+    pub(super) fn in_range(file: File, offset: u64) -> Self {
+        Self { file: Some(file.into()), length: offset, is_range: true, ..Self::default() }
+    }
+
+    /// Waits for all writes, and closes the file. Returns false if one of them may still arrive.
+    pub(super) async fn close(mut self) -> bool {
+        while self.await_writes(0).await.is_err() {}
+        !self.has_failed
+    }
+
     /// Adds bytes at the end. Their write runs in a task, so it frees their memory while the caller waits for more.
     pub async fn append(&mut self, data: Bytes) -> Result<()> {
         let offset = self.length;
@@ -69,7 +85,7 @@ impl Draft {
 
     /// Adds bytes of a file with holes, and leaves out their long runs of zeros. [`end_holes`](Self::end_holes) follows the last.
     pub async fn append_with_holes(&mut self, data: Bytes) -> Result<()> {
-        if self.file.is_none() {
+        if self.file.is_none() || self.is_range {
             return self.append(data).await;
         }
         let start = self.length;
@@ -85,8 +101,8 @@ impl Draft {
     pub async fn end_holes(&mut self) -> Result<()> {
         self.await_writes(0).await?;
         match &self.file {
-            Some(file) => file.extend(self.length).await,
-            None => Ok(()),
+            Some(file) if !self.is_range => file.extend(self.length).await,
+            _ => Ok(()),
         }
     }
 
@@ -95,6 +111,7 @@ impl Draft {
         while self.writes.len() > left
             && let Some(outcome) = self.writes.join_next().await
         {
+            self.has_failed |= !matches!(outcome, Ok(Ok(())));
             outcome??;
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Trees of directories without a key. S3 clients do not see them, so they must not block a key or a bucket (R149).
 
-use pando_client::internal::UPLOADS_PREFIX;
 use pando_client::{Condition, Errno, FileKind};
+use pando_proto::UPLOADS_PREFIX;
 use pando_proto::mds::Attr;
 
 use super::{Bucket, is_directory_object};

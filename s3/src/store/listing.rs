@@ -168,7 +168,7 @@ impl<'a> Walk<'a> {
             && self.is_due(top)
             && let Some(attr) = self.bucket.stat(top).await?.filter(is_directory_object)
         {
-            self.add(Listed { key: top.to_owned(), attr: Some(attr), modified: attr.ctime }, None);
+            self.add(Listed { key: top.to_owned(), attr: Some(attr), modified: attr.changed_at() }, None);
         }
         let mut levels = vec![self.enter(top.to_owned()).await?];
         while self.found.len() < self.limit
@@ -223,7 +223,7 @@ impl<'a> Walk<'a> {
             && self.is_due(&key)
         {
             // The object of a directory has no bytes that another one could replace.
-            let modified = if is_dir { object.ctime } else { object.ctime.max(path_time) };
+            let modified = if is_dir { object.changed_at() } else { object.changed_at().max(path_time) };
             self.add(Listed { key: key.clone(), attr, modified }, None);
         }
         if is_dir && attr.is_some_and(|it| it.entries > 0) { self.enter(key).await.map(Some) } else { Ok(None) }
@@ -269,6 +269,7 @@ impl<'a> Walk<'a> {
             let limit = level.page_entries.try_into().unwrap_or(u32::MAX);
             let page = self.bucket.read_page(&level.dir, ReaddirRequest { after, limit, ..Default::default() }).await?;
             self.pages_left -= 1;
+            self.bucket.note_temporaries(&level.dir, &page);
             let last = page.entries.last().filter(|last| !page.end && last.name.starts_with(name_prefix.as_bytes()));
             level.cursor = last.map(|last| last.name.to_vec());
             level.page_entries = level.page_entries.saturating_mul(2);

@@ -1,15 +1,14 @@
 //! The rules for keys and for the names of buckets. They keep each path inside its bucket.
 
-use pando_client::internal::UPLOADS_PREFIX;
-use pando_proto::MAX_NAME_BYTES;
 use pando_proto::snapshots::DIRECTORY as SNAPSHOTS;
+use pando_proto::{MAX_NAME_BYTES, UPLOADS_PREFIX};
 
 use crate::error::{Code, Result};
 
 pub(crate) const BUCKET_NAME_RULE: &str =
     "the name of a bucket has 3 to 63 lower-case letters, digits, dots and hyphens";
 pub(super) const MAX_KEY_BYTES: usize = 1024;
-const TEMPORARY_PREFIX: &str = ".pando-put-";
+pub(super) const TEMPORARY_PREFIX: &str = ".pando-put-";
 
 /// A checked key. One that ends with a slash stands for a directory.
 #[derive(Clone, Copy, Debug)]

@@ -34,7 +34,7 @@ pub(crate) struct Object {
 
 impl Object {
     pub(super) fn new(attr: Attr, xattr: &Bytes) -> Self {
-        Self { attr, headers: Headers::of_file(&attr, xattr), xattr: xattr.clone(), modified: attr.ctime }
+        Self { attr, headers: Headers::of_file(&attr, xattr), xattr: xattr.clone(), modified: attr.changed_at() }
     }
 
     fn with_path_time(self, path_time: i64) -> Self {
@@ -43,7 +43,7 @@ impl Object {
 
     /// Returns an object that the gateway has just written.
     pub fn written(attr: Attr, headers: Headers) -> Self {
-        Self { attr, headers, xattr: Bytes::new(), modified: attr.ctime }
+        Self { attr, headers, xattr: Bytes::new(), modified: attr.changed_at() }
     }
 }
 
@@ -114,7 +114,7 @@ impl Bucket {
             let range = choose(size);
             let length = Some(range.end - range.start).filter(|length| *length <= MAX_WHOLE_BYTES);
             let mut reserved = reserved.lock();
-            *reserved = length.and_then(|length| self.memory.try_reserve(length).ok());
+            *reserved = length.and_then(|length| self.store.memory.try_reserve(length).ok());
             if reserved.is_some() { range } else { 0..0 }
         };
         let path_time = match self.client.read_range_and_xattr(self.path(key.0), choose_whole, XATTR.as_bytes()).await {
@@ -143,7 +143,7 @@ impl Bucket {
         let opened =
             self.or_missing(Some(*last_metadata(&file)?.as_proto()).filter(|it| it.kind() == FileKind::File)).await?;
         let object = Object::new(opened, &or_empty(file.get_xattr(XATTR).await)?);
-        let open = OpenRange { file, opened, range: choose(opened.size), memory: self.memory.clone() };
+        let open = OpenRange { file, opened, range: choose(opened.size), memory: self.store.memory.clone() };
         Ok((object, Content::Open(open.into())))
     }
 }

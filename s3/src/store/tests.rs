@@ -5,14 +5,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pando_client::{Client, Condition, Digest, Ino, ReplaceOptions};
+use pando_client::{Client, Digest, Ino, PutOptions, ReplaceOptions};
 use pando_cluster_map::mirrors::{EndId, Mark, MarkKind, MirrorId};
 use pando_local_cluster::{LocalCluster, Options};
 use rand::prelude::*;
 
-use super::leftovers::Walk;
 use super::uploads::empty_part;
-use super::{Bucket, Draft, Key, Query, Store};
+use super::{Bucket, Draft, IMPLICIT, Key, Query, Store};
 use crate::error::{Code, Result};
 use crate::headers::Headers;
 use crate::memory::Memory;
@@ -29,10 +28,6 @@ async fn start() -> (LocalCluster, Bucket) {
 
 async fn put(bucket: &Bucket, key: &str) -> Result<()> {
     bucket.put(Key::to_write(key)?, Draft::default(), (Digest::new(1, 0), &Headers::default()), None).await.map(drop)
-}
-
-async fn finish(mut walk: Walk<'_>) {
-    while walk.advance().await.unwrap() {}
 }
 
 fn text(dice: &mut StdRng, most: usize) -> String {
@@ -142,104 +137,47 @@ async fn r149_a_delete_that_empties_a_directory_loses_no_put() {
     assert_eq!(bucket.head().await.unwrap().entries, 0);
 }
 
-#[tokio::test]
-async fn r149_a_sweep_removes_only_the_empty_directories_of_broken_calls() {
-    let (_cluster, bucket) = start().await;
-    let client = &bucket.client;
-    for key in ["deleted/a/f", "pruned/a/f", "emptied/f", "object/", "used/f", "used/g", "used/h"] {
-        put(&bucket, key).await.unwrap();
+/// Leaves the temporary file of a replacement beside each key, in a session that has not ended.
+async fn begin_replacements(cluster: &LocalCluster, bucket: &Bucket, keys: &[&str]) -> Client {
+    let writer = Client::connect(&cluster.mon_addresses()).await.unwrap();
+    for path in keys.iter().map(|key| bucket.path(key)) {
+        writer.create_dir_all(path.parent().unwrap()).await.unwrap();
+        std::mem::forget(writer.begin_replacement(path, ReplaceOptions::default()).await.unwrap());
     }
-    client.create_dir(bucket.path("mounted")).await.unwrap();
-    client.remove_file(bucket.path("emptied/f")).await.unwrap();
-    let upload = bucket.begin_upload(Key("f"), Headers::default()).await.unwrap();
-    // These are the first steps of puts and deletes.
-    for key in ["new/a/b/f", "new/c/f", "mounted/a/f", "object/a/f", "used/z/f", "changed/f"] {
-        bucket.make_parents(Key(key)).await.unwrap();
-    }
-    for key in ["deleted/a/f", "pruned/a/f"] {
-        client.remove_file_if(bucket.path(key), Condition::PRESENT).await.unwrap();
-    }
-    assert!(bucket.prune("pruned/a").await);
-    client.set_permissions(bucket.path("changed"), 0o700).await.unwrap();
-
-    let leftovers = ["new", "deleted", "pruned", "mounted/a", "object/a", "used/z"];
-    for age in [Duration::from_secs(3600), Duration::ZERO] {
-        assert!(bucket.remove_leftovers(age).await.unwrap());
-        for dir in leftovers.into_iter().chain(["emptied", "changed", "mounted", "object", "used"]) {
-            assert_eq!(bucket.stat(dir).await.unwrap().is_none(), age.is_zero() && leftovers.contains(&dir), "{dir}");
-        }
-    }
-    assert!(bucket.upload(Key("f"), &upload).await.is_ok());
+    writer
 }
 
-#[tokio::test]
-async fn r149_a_sweep_keeps_the_parent_of_a_leftover_while_a_mount_uses_it() {
-    let (_cluster, bucket) = start().await;
-    bucket.make_parents(Key("inbox/a/b/f")).await.unwrap();
-    for _ in 0..2 {
-        put(&bucket, "inbox/f").await.unwrap();
-        let used_at = bucket.stat("inbox").await.unwrap().unwrap().ctime;
-        bucket.client.remove_file(bucket.path("inbox/f")).await.unwrap();
-        finish(Walk::begin(&bucket, used_at).await.unwrap()).await;
-        assert_eq!(bucket.stat("inbox").await.unwrap().unwrap().entries, 0);
-    }
-}
-
-#[tokio::test]
-async fn r149_a_sweep_tells_its_own_changes_from_those_of_a_mount_meanwhile() {
-    let (_cluster, bucket) = start().await;
-    for used_after in 0.. {
-        for key in ["inbox/a/b/f", "inbox/c/f", "inbox/d/e/f"] {
-            bucket.make_parents(Key(key)).await.unwrap();
-        }
-        let before = bucket.stat("inbox/d/e").await.unwrap().unwrap().ctime + 1;
-        let mut walk = Walk::begin(&bucket, before).await.unwrap();
-        for _ in 0..used_after {
-            assert!(walk.advance().await.unwrap(), "the idle parent has stayed");
-        }
-        if bucket.stat("inbox").await.unwrap().is_none() {
-            assert!(used_after > 3);
-            break;
-        }
-        bucket.client.write(bucket.path("inbox/f"), "").await.unwrap();
-        bucket.client.remove_file(bucket.path("inbox/f")).await.unwrap();
-        finish(walk).await;
-        assert_eq!(bucket.stat("inbox").await.unwrap().map(|it| it.entries), Some(0), "{used_after}");
-    }
+async fn sweep(bucket: &Bucket) {
+    let buckets = bucket.store.buckets_of(&bucket.client).unwrap();
+    buckets.sweep(Duration::ZERO, &bucket.store.sightings.take()).await.unwrap();
 }
 
 #[tokio::test]
 async fn r149_a_sweep_removes_the_temporary_files_of_ended_sessions() {
     let (cluster, bucket) = start().await;
-    let writer = Client::connect(&cluster.mon_addresses()).await.unwrap();
     bucket.client.write(bucket.path(".pando-put-1"), "of a user").await.unwrap();
-    for key in ["f", "a/f", "a/b/f"] {
-        bucket.make_parents(Key(key)).await.unwrap();
-        std::mem::forget(writer.begin_replacement(bucket.path(key), ReplaceOptions::default()).await.unwrap());
-    }
+    let writer = begin_replacements(&cluster, &bucket, &["f", "listed/f", "uploaded/f"]).await;
     let entries_after_a_sweep = async || {
-        bucket.remove_leftovers(Duration::ZERO).await.unwrap();
-        join_all(["", "a", "a/b"].map(async |dir| bucket.stat(dir).await.unwrap().unwrap().entries)).await
+        bucket.list(&Query { prefix: "listed/", ..Query::default() }, 10).await.unwrap();
+        bucket.begin_upload(Key("uploaded/f"), Headers::default()).await.unwrap();
+        sweep(&bucket).await;
+        join_all(["", "listed", "uploaded"].map(async |dir| bucket.stat(dir).await.unwrap().unwrap().entries)).await
     };
-    assert_eq!(entries_after_a_sweep().await, [3, 2, 1]);
+    assert_eq!(entries_after_a_sweep().await, [4, 1, 1]);
     writer.close().await.unwrap();
-    for _ in 0..2 {
-        assert_eq!(entries_after_a_sweep().await, [2, 1, 0]);
-    }
+    assert_eq!(entries_after_a_sweep().await, [3, 0, 0]);
     assert!(bucket.stat(".pando-put-1").await.unwrap().is_some());
 }
 
 #[tokio::test]
 async fn r149_no_sweep_changes_the_target_of_a_mirror_before_its_promotion() {
-    let (_cluster, first) = start().await;
+    let (cluster, first) = start().await;
     let client = &first.client;
     // The target lies above the buckets, is their root, is a bucket, or lies in one.
     for (top, below) in [("/0", ""), ("/1", "/root"), ("/2", "/root/bucket"), ("/3", "/root/bucket/d")] {
-        let root = Path::new(top).join("root");
-        client.create_dir_all(root.join("bucket/d")).await.unwrap();
-        let buckets = Store::new(&root, first.memory.clone()).buckets_of(client).unwrap();
-        let bucket = buckets.get("bucket").unwrap();
-        bucket.make_parents(Key("d/left/f")).await.unwrap();
+        let store = Store::new(&Path::new(top).join("root"), first.store.memory.clone());
+        let bucket = store.buckets_of(client).unwrap().get("bucket").unwrap();
+        begin_replacements(&cluster, &bucket, &["d/f"]).await.close().await.unwrap();
         let upload = bucket.begin_upload(Key("f"), Headers::default()).await.unwrap();
         let target = format!("{top}{below}");
         let own = client.map().end_id(Ino(client.metadata(&target).await.unwrap().ino()));
@@ -247,16 +185,27 @@ async fn r149_no_sweep_changes_the_target_of_a_mirror_before_its_promotion() {
 
         for kind in [MarkKind::State, MarkKind::Promoting, MarkKind::Promoted] {
             client.create_snapshot(&target, &Mark { kind, id, millis: 1, losses: [0, 0] }.to_string()).await.unwrap();
-            buckets.expire_uploads(Duration::ZERO).await.unwrap();
-            for name in buckets.to_sweep().await.unwrap() {
-                buckets.get(&name).unwrap().remove_leftovers(Duration::ZERO).await.unwrap();
-            }
+            bucket.list(&Query::default(), 10).await.unwrap();
+            sweep(&bucket).await;
             let is_target = kind != MarkKind::Promoted;
-            assert_eq!(bucket.stat("d/left").await.unwrap().is_some(), is_target, "{target} {kind:?}");
+            assert_eq!(bucket.stat("d").await.unwrap().unwrap().entries, u64::from(is_target), "{target} {kind:?}");
             let has_upload = bucket.upload(Key("f"), &upload).await.is_ok();
             assert_eq!(has_upload, is_target && bucket.dir.starts_with(&target), "{target} {kind:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn r149_the_empty_parents_that_release_0_5_has_left_do_no_harm() {
+    let (_cluster, bucket) = start().await;
+    let implicit = PutOptions::default().digest(IMPLICIT);
+    for dir in ["a", "a/b", "c", "c/d"] {
+        bucket.client.put_dir(bucket.path(dir), &implicit).await.unwrap();
+    }
+    assert!(bucket.list(&Query { delimiter: "/", ..Query::default() }, 10).await.unwrap().is_empty());
+    put(&bucket, "a").await.unwrap();
+    bucket.delete(Key("a"), None).await.unwrap();
+    bucket.remove().await.unwrap();
 }
 
 #[tokio::test]

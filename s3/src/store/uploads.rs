@@ -1,4 +1,4 @@
-//! Uploads in parts (R150). `.pando-s3-UID/ID/` in the bucket has a file for each part.
+//! Uploads in parts (R150). `.pando-s3-UID/ID/` in the bucket has the parts of one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,42 +7,39 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use pando_client::internal::{Node, UPLOADS_PREFIX, uid_of};
-use pando_client::{Condition, Digest, Errno};
+use pando_client::internal::{Node, uid_of};
+use pando_client::{Condition, Errno};
+use pando_cluster_map::Feature;
+use pando_proto::UPLOADS_PREFIX;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{Attr, DirEntry, FileKind, GetXattrRequest, ReaddirRequest, SetAttrRequest};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use super::completions::CompletionLock;
-use super::{
-    Bucket, Content, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query, moment_before, next_after, now, wrong_answer,
-};
+use super::slots::{ENDED_FILE, SHARED_FILE};
+use super::{Bucket, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query, moment_before, next_after, now, wrong_answer};
 use crate::error::{Code, Error, Result, if_present};
 use crate::headers::{Headers, XATTR};
 
-pub(crate) const MAX_PARTS: u32 = 10_000;
 const ID_DIGITS: usize = 32;
 /// The header of an upload that has its key, and that of an object which names its upload.
 const KEY_HEADER: &str = "key";
 const ID_HEADER: &str = "upload";
+/// The header of an upload whose parts may use slots. A gateway of release 0.5 can still complete the others.
+const SLOTS_HEADER: &str = "slots";
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 const PARALLEL_REMOVALS: usize = 16;
 
 /// An upload that has existed a moment ago.
 pub(crate) struct Upload {
-    bucket: Bucket,
+    pub(super) bucket: Bucket,
     /// The directory of all uploads of its user, and its own.
     uploads: String,
-    dir: String,
+    pub(super) dir: String,
+    pub(super) has_slots: bool,
     /// The headers for the object.
     pub headers: Headers,
-}
-
-/// A stored part.
-pub(crate) struct Part {
-    pub number: u32,
-    pub object: Object,
 }
 
 fn is_id(text: &str) -> bool {
@@ -61,7 +58,9 @@ fn named_object(entry: DirEntry) -> Option<(String, Object)> {
 
 /// Truncates a listed part, because a trash would keep its bytes. A removal works without that, as on a full disk.
 pub(super) async fn empty_part(upload: &pando_client::Dir, name: &str, listed: &Attr) {
-    if listed.kind() != FileKind::File || listed.nlink != 1 || listed.digest.is_none() {
+    // A completion may still give the shared file to its key, so that is emptied only under its last name.
+    let is_part = name == ENDED_FILE || name != SHARED_FILE && listed.digest.is_some();
+    if listed.kind() != FileKind::File || listed.nlink != 1 || listed.size == 0 || !is_part {
         return;
     }
     // The request names the inode. The owner of the upload may have given the name to the file of another user by now.
@@ -90,7 +89,7 @@ impl Bucket {
     }
 
     /// Returns the entries of a directory after a name, with their headers.
-    fn entries<'a>(&'a self, dir: &'a str, after: &str) -> BoxStream<'a, Result<(String, Object)>> {
+    pub(super) fn entries<'a>(&'a self, dir: &'a str, after: &str) -> BoxStream<'a, Result<(String, Object)>> {
         let pages = stream::try_unfold(Some(Bytes::from(after.to_owned())), move |after| async move {
             let Some(after) = after else { return Result::<_>::Ok(None) };
             let request = ReaddirRequest { after, limit: 128, want_details: true, ..Default::default() };
@@ -114,6 +113,9 @@ impl Bucket {
     pub async fn begin_upload(&self, key: Key<'_>, mut headers: Headers) -> Result<String> {
         let id = format!("{:016x}{:016x}", now().as_nanos(), rand::random::<u64>());
         headers.set(KEY_HEADER, utf8_percent_encode(key.0, ESCAPED).to_string());
+        if self.client.map().supports(Feature::WholePuts) && !key.is_directory() {
+            headers.set(SLOTS_HEADER, "yes");
+        }
         let options = headers.to_options(IMPLICIT).condition(Condition::ABSENT);
         let uploads = self.path(&self.own_uploads());
         // The end of another upload may remove the directory again.
@@ -161,7 +163,8 @@ impl Bucket {
         }
         headers.0.remove(KEY_HEADER);
         headers.set(ID_HEADER, id);
-        Ok(Some(Upload { bucket: self.clone(), uploads, dir, headers }))
+        let has_slots = headers.0.remove(SLOTS_HEADER).is_some();
+        Ok(Some(Upload { bucket: self.clone(), uploads, dir, has_slots, headers }))
     }
 
     /// Returns the directories with the uploads that this user may list and abort, each with the bucket that can enter it.
@@ -229,7 +232,8 @@ impl Bucket {
         Ok(found)
     }
 
-    /// Removes the uploads of all users that have got no part for some time, as far as this user may.
+    /// Removes the uploads of all users that have got no part for some time, or that a lifecycle rule ends, as far as this
+    /// user may.
     pub(super) async fn expire_uploads(&self, age: Duration) -> Result<()> {
         let unless_denied = |outcome: Result<()>| {
             outcome.or_else(|error| if error.code == Code::AccessDenied { Ok(()) } else { Err(error) })
@@ -246,11 +250,21 @@ impl Bucket {
     }
 
     async fn expire_in(&self, uploads: &str, before: i64) -> Result<()> {
+        let rule = self.expiry().await?;
+        let map = self.client.map();
         let mut entries = self.entries(uploads, "");
         while let Some((id, upload)) = entries.try_next().await? {
-            if is_id(&id) && upload.attr.mtime < before {
-                self.remove_upload(&format!("{uploads}/{id}")).await?;
+            let key = key_in(&upload.headers).unwrap_or_default();
+            let end =
+                rule.upload_age(key.as_bytes()).map(|age| upload.attr.birth_time.saturating_add(age.as_nanos() as i64));
+            let is_too_old = end.is_some_and(|end| map.history.times.has_surely_passed(end, now().as_nanos() as i64));
+            if !is_id(&id) || upload.attr.mtime >= before && !is_too_old {
+                continue;
             }
+            if let Some(dir) = Key::to_write(&key).ok().and_then(|key| key.parents().first().copied()) {
+                self.remove_temporaries(dir).await?;
+            }
+            self.remove_upload(&format!("{uploads}/{id}")).await?;
         }
         self.remove_if_empty(uploads).await.map(drop)
     }
@@ -273,6 +287,7 @@ impl Bucket {
         if !is_upload(upload).await? {
             return Ok(());
         }
+        let _ = upload.rename(SHARED_FILE, upload, ENDED_FILE).await;
         let remove = |entry: DirEntry| async move {
             let Ok(name) = str::from_utf8(&entry.name) else { return Ok(()) };
             empty_part(upload, name, &entry.attr.unwrap_or_default()).await;
@@ -298,42 +313,7 @@ impl Bucket {
 
 impl Upload {
     pub fn completion_lock(&self) -> Arc<CompletionLock> {
-        self.bucket.completions.lock_of(self.bucket.path(&self.dir))
-    }
-
-    fn key_of(&self, number: u32) -> String {
-        format!("{}/{number:05}", self.dir)
-    }
-
-    pub async fn draft(&self, length: u64) -> Result<Draft> {
-        self.bucket.draft_in_first(&[&self.dir], length).await
-    }
-
-    /// Stores a part. It replaces an earlier copy only now.
-    pub async fn put_part(&self, number: u32, mut draft: Draft, (digest, headers): (Digest, &Headers)) -> Result<Attr> {
-        draft.await_writes(0).await?;
-        let path = self.bucket.path(&self.key_of(number));
-        match if_present(draft.put(&self.bucket.client, &path, &headers.to_options(digest)).await)? {
-            Some(made) => Ok(*made.as_proto()),
-            None => Err(self.bucket.missing(Code::NoSuchUpload).await),
-        }
-    }
-
-    /// Returns the parts after a number, in order.
-    pub fn parts(&self, after: u32) -> BoxStream<'_, Result<Part>> {
-        let entries = self.bucket.entries(&self.dir, &format!("{:05}", after.min(MAX_PARTS)));
-        entries
-            .try_filter_map(|(name, object)| async move { Ok(name.parse().ok().map(|number| Part { number, object })) })
-            .boxed()
-    }
-
-    /// Opens a part that still has this digest.
-    pub async fn open_part(&self, number: u32, digest: Digest) -> Result<Content> {
-        match self.bucket.open(Key(&self.key_of(number)), &|size| 0..size).await {
-            Ok((object, content)) if object.attr.digest == Some(digest) => Ok(content),
-            Err(error) if error.code != Code::NoSuchKey => Err(error),
-            _ => Err(Code::InvalidPart.because(format!("the part {number} has changed during the completion"))),
-        }
+        self.bucket.store.completions.lock_of(self.bucket.path(&self.dir))
     }
 
     pub async fn remove(&self) -> Result<()> {

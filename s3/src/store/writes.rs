@@ -1,8 +1,8 @@
-//! Puts and deletes, and the directories that come and go with them (R149).
+//! Puts and deletes. The rank makes and removes the parents of a key in the same change (R149).
 
-use pando_client::internal::last_metadata;
+use pando_client::internal::{Node, in_one_step, last_metadata, making_parents};
 use pando_client::{Condition, Digest, Errno, Metadata, PutOptions, SetTime, XattrMode};
-use pando_proto::mds::{Attr, FileKind};
+use pando_proto::mds::{Attr, FileKind, MovedFile};
 
 use super::{Bucket, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, is_directory_object};
 use crate::error::{Code, Error, Result, if_present};
@@ -20,6 +20,13 @@ fn holds_for(condition: Option<Condition>, object: &Attr) -> bool {
     condition.is_none_or(|it| it.exists && it.tag.is_none_or(|tag| tag == object.tag()))
 }
 
+/// The content that a put gives a name.
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    Draft(&'a Draft),
+    Moved(&'a MovedFile),
+}
+
 impl Bucket {
     /// Makes a draft the object of a key. Only the rank decides about the condition.
     pub async fn put(
@@ -30,65 +37,82 @@ impl Bucket {
         condition: Option<Condition>,
     ) -> Result<Attr> {
         draft.await_writes(0).await?;
-        let mut options = headers.to_options(digest).condition(condition);
+        let mut options = headers.to_options(digest);
         if key.is_directory() && headers.0.is_empty() {
             // A directory keeps its inode, and would keep its earlier headers.
             options = options.xattr(XATTR, "");
         }
+        let source = Source::Draft(&draft);
+        match self.put_source(key, source, in_one_step(options.clone()), condition).await? {
+            Err(error) if error.errno() == Errno::EMLINK && condition.is_none() => {
+                // The key is a hard link from another subtree, so the put needs a temporary file. If the gateway dies, the
+                // expiry of this upload finds that. The put also works for a user who cannot begin one.
+                let note = Box::pin(self.begin_upload(key, Headers::default())).await;
+                let outcome = Box::pin(self.put_source(key, source, options, condition)).await;
+                if let Ok(id) = note {
+                    let _ = Box::pin(async { self.upload(key, &id).await?.remove().await }).await;
+                }
+                Ok(outcome??)
+            }
+            outcome => Ok(outcome?),
+        }
+    }
+
+    /// Does as [`put`](Self::put) with a file that loses its name. The inner error is the rank's refusal.
+    pub(super) async fn put_moved(
+        &self,
+        key: Key<'_>,
+        file: &MovedFile,
+        (digest, headers): (Digest, &Headers),
+        condition: Option<Condition>,
+    ) -> Result<pando_client::Result<Attr>> {
+        self.put_source(key, Source::Moved(file), headers.to_options(digest), condition).await
+    }
+
+    /// Sends a put, with the missing parents of its key. Empty directories that have its name go first.
+    async fn put_source(
+        &self,
+        key: Key<'_>,
+        source: Source<'_>,
+        options: PutOptions,
+        condition: Option<Condition>,
+    ) -> Result<pando_client::Result<Attr>> {
+        let options = making_parents(options.condition(condition), key.parents().len());
         let needs_object = condition.is_some_and(|it| it.exists);
-        let mut failure = Error::changing();
-        let mut has_made_parents = false;
+        let path = &self.path(key.0);
         for _ in 0..MAX_ATTEMPTS {
-            let outcome = match key.is_directory() {
-                true => Box::pin(self.put_directory(key, &options, condition)).await?,
-                false => draft.put(&self.client, &self.path(key.0), &options).await,
+            let outcome = match source {
+                _ if key.is_directory() => Box::pin(self.put_directory(key, &options, condition)).await?,
+                Source::Draft(draft) => draft.put(&self.client, path, &options).await,
+                Source::Moved(file) => Box::pin(Node::at(&self.client, path)?.put_moved(file.clone(), &options)).await,
             };
             let error = match outcome {
-                Ok(made) => return Ok(*made.as_proto()),
+                Ok(made) => return Ok(Ok(*made.as_proto())),
                 Err(error) => error,
             };
-            let prepared = match error.errno() {
-                Errno::ENOENT if needs_object => Err(self.missing(Code::NoSuchKey).await),
-                // A delete may remove the parents again at any time.
-                Errno::ENOENT => {
-                    has_made_parents = true;
-                    Box::pin(self.make_parents(key)).await
-                }
-                Errno::EEXIST | Errno::ECANCELED if key.is_directory() => Ok(()),
-                Errno::EISDIR if needs_object => Err(self.missing(Code::NoSuchKey).await),
-                Errno::EISDIR => match Box::pin(self.clear_name(key.0)).await {
-                    Ok(false) => Err(error.into()),
-                    cleared => cleared.map(drop),
-                },
-                _ => Err(error.into()),
-            };
-            if let Err(error) = prepared {
-                failure = error;
-                break;
+            match error.errno() {
+                Errno::ENOENT | Errno::EISDIR if needs_object => return Err(self.missing(Code::NoSuchKey).await),
+                // Either the bucket is gone, or a gateway of release 0.5 has just removed a parent.
+                Errno::ENOENT => _ = self.head().await?,
+                Errno::EEXIST | Errno::ECANCELED if key.is_directory() => {}
+                Errno::EISDIR if Box::pin(self.clear_name(key.0)).await? => {}
+                _ => return Ok(Err(error)),
             }
         }
-        if has_made_parents && failure.code != Code::ServiceUnavailable {
-            Box::pin(self.for_cleanup().prune_each(&key.parents())).await;
-        }
-        Err(failure)
+        Err(Error::changing())
     }
 
-    /// Fails if the file of a key breaks a condition now. A long copy could report that only in an answer with the status 200.
-    pub async fn precheck(&self, key: Key<'_>, condition: Option<Condition>) -> Result<()> {
-        if condition.is_some()
-            && let Some(found) = self.stat(key.0).await?
-            && found.kind() == FileKind::File
-            && !holds_for(condition, &found)
-        {
+    /// Returns the condition that a key is still as it is now, if the user can know that. Fails if the file of the key
+    /// breaks the client's condition now, which a long copy could report only in an answer with the status 200.
+    pub async fn state_before_copy(&self, key: Key<'_>, condition: Option<Condition>) -> Result<Option<Condition>> {
+        let found = match self.stat(key.0).await {
+            Err(_) if condition.is_none() => return Ok(None),
+            found => found?.filter(|attr| attr.kind() != FileKind::Directory),
+        };
+        if found.is_some_and(|it| it.kind() == FileKind::File && !holds_for(condition, &it)) {
             return Err(Error::failed_condition());
         }
-        Ok(())
-    }
-
-    /// Returns the condition that a key is still as it is now, if the user can know that.
-    pub async fn present_state(&self, key: Key<'_>) -> Option<Condition> {
-        let found = self.stat(key.0).await.ok()?.filter(|attr| attr.kind() != FileKind::Directory);
-        Some(found.map_or(Condition::ABSENT, |attr| Condition::tagged(attr.tag())))
+        Ok(Some(unchanged(found.as_ref())))
     }
 
     /// Returns true if the user may change the file of a key in place.
@@ -147,35 +171,20 @@ impl Bucket {
         Ok(self.client.put_dir(self.path(key.0), &options).await)
     }
 
-    /// Makes the missing parents of a key, unless a delete interferes.
-    pub(super) async fn make_parents(&self, key: Key<'_>) -> Result<()> {
-        let parents = key.parents();
-        let mut missing = 0;
-        while missing < parents.len() && !self.make_parent(parents[missing]).await? {
-            missing += 1;
-        }
-        if missing == parents.len() {
-            self.head().await?;
-        }
-        for parent in parents[..missing].iter().rev() {
-            self.make_parent(parent).await?;
+    /// Removes the file or the empty directory of a key, and the implicit parents that this leaves empty.
+    async fn remove_with_parents(&self, key: Key<'_>, condition: Condition) -> pando_client::Result<()> {
+        let place = Node::at(&self.client, &self.path(key.0))?;
+        place.remove_with_parents(key.is_directory(), condition, key.parents().len()).await
+    }
+
+    /// Turns a directory object into a directory that exists only for the keys below it.
+    async fn make_implicit(&self, key: Key<'_>, condition: Condition) -> pando_client::Result<()> {
+        let options = PutOptions::default().digest(IMPLICIT).condition(condition);
+        // The last key may have gone while the directory was still an object. An empty one that stays does no harm.
+        if self.client.put_dir(self.path(key.0), &options).await?.as_proto().entries == 0 {
+            let _ = self.remove_with_parents(key, Condition::tagged(IMPLICIT)).await;
         }
         Ok(())
-    }
-
-    /// Makes a directory that exists only for the keys below it, or turns a directory object into one.
-    async fn put_implicit(&self, dir: &str, condition: Condition) -> pando_client::Result<()> {
-        let options = PutOptions::default().digest(IMPLICIT).condition(condition);
-        self.client.put_dir(self.path(dir), &options).await.map(drop)
-    }
-
-    /// Returns false if the directory above is missing.
-    async fn make_parent(&self, dir: &str) -> Result<bool> {
-        match self.put_implicit(dir, Condition::ABSENT).await {
-            Err(error) if error.errno() == Errno::ENOENT => Ok(false),
-            Err(error) if error.errno() != Errno::EEXIST => Err(error.into()),
-            _ => Ok(true),
-        }
     }
 
     /// Removes the object of a key. A missing key is no error.
@@ -184,12 +193,11 @@ impl Bucket {
             Box::pin(self.delete_directory(key, condition)).await?
         } else {
             let condition = condition.unwrap_or(Condition::PRESENT);
-            if_present(self.client.remove_file_if(self.path(key.0), condition).await)?.is_some()
+            if_present(self.remove_with_parents(key, condition).await)?.is_some()
         };
         if !has_existed && let error @ Error { code: Code::NoSuchBucket, .. } = self.missing(Code::NoSuchKey).await {
             return Err(error);
         }
-        self.prune_each(&key.parents()).await;
         Ok(())
     }
 
@@ -208,36 +216,13 @@ impl Bucket {
             }
             let as_found = unchanged(Some(&found));
             let outcome = match found.entries {
-                0 => self.client.remove_dir_if(self.path(key.0), as_found).await,
-                _ => self.put_implicit(key.0, as_found).await,
+                0 => self.remove_with_parents(key, as_found).await,
+                _ => self.make_implicit(key, as_found).await,
             };
             if !outcome.as_ref().is_err_and(|error| matches!(error.errno(), Errno::ENOTEMPTY | Errno::ECANCELED)) {
-                if_present(outcome)?;
-                // The last entry may have gone while the directory was still an object.
-                self.prune(key.0).await;
-                return Ok(true);
+                return if_present(outcome).map(|_| true);
             }
         }
         Err(Error::changing())
-    }
-
-    /// Prunes parents from the bottom up, until one stays.
-    async fn prune_each(&self, parents: &[&str]) {
-        for parent in parents {
-            if !self.prune(parent).await {
-                break;
-            }
-        }
-    }
-
-    /// Removes a directory that a put has made as a parent, if it is empty. Returns true if it is gone.
-    pub(super) async fn prune(&self, dir: &str) -> bool {
-        // Without the look, each attempt would merge the subtree of a busy directory.
-        match self.stat(dir).await {
-            Ok(Some(Attr { digest: Some(IMPLICIT), entries: 0, .. })) => {
-                if_present(self.client.remove_dir_if(self.path(dir), Condition::tagged(IMPLICIT)).await).is_ok()
-            }
-            found => matches!(found, Ok(None)),
-        }
     }
 }

@@ -1,0 +1,32 @@
+//! The lifecycle rules of a bucket, which are the ages in the expiry rule of its directory (R164).
+
+use pando_client::Errno;
+use pando_client::internal::expiry;
+use pando_cluster_map::Feature;
+use pando_proto::mds::{AgeRule, AgeRules, Expiry, SetExpiryRequest};
+
+use super::Bucket;
+use crate::error::{Code, Result};
+
+impl Bucket {
+    /// Returns the rule of the bucket's directory. It is empty if there is none.
+    pub async fn expiry(&self) -> Result<Expiry> {
+        self.head().await?;
+        if !self.client.map().supports(Feature::Expiry) {
+            return Ok(Expiry::default());
+        }
+        Ok(expiry::read(&self.client, &self.dir).await?.expiry.map(|rule| *rule).unwrap_or_default())
+    }
+
+    /// Replaces the ages. A limit for the size stays, because S3 cannot show it.
+    pub async fn set_ages(&self, list: Vec<AgeRule>) -> Result<()> {
+        self.head().await?;
+        let change = SetExpiryRequest { ages: Some(AgeRules { list }), ..SetExpiryRequest::default() };
+        match expiry::change(&self.client, &self.dir, change).await {
+            Ok(_) => Ok(()),
+            Err(error) if error.errno() == Errno::EINVAL => Err(Code::InvalidArgument.because(error.to_string())),
+            Err(error) if error.errno() == Errno::EOPNOTSUPP => Err(Code::NotImplemented.because(error.to_string())),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
