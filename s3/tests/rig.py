@@ -91,8 +91,8 @@ class Cluster:
         flags += ("--rank", number, "--http", RANK_METRICS[int(number)]) if kind == "mds" else ("--data-dir", name)
         return self.start(name, PANDO, "daemon", kind, "--credential", f"{name}.pem", *flags)
 
-    def pando(self, *words):
-        return run(PANDO, "--timeout=60s", *self.admin, *words, cwd=self.dir)
+    def pando(self, *words, credential="admin.root.pem"):
+        return run(PANDO, "--timeout=60s", "--mons", MON, "--credential", credential, *words, cwd=self.dir)
 
     def rank_metric(self, name):
         context = ssl.create_default_context(cafile=self.dir / "admin.root.pem")

@@ -61,6 +61,8 @@ def test_a_small_object_takes_one_request_and_a_page_at_most_three(shell):
     for most, call in [
         (1, lambda: bucket.put("d/new", bytes(4096), Metadata={"a": "b"})),
         (1, lambda: bucket.put("d/new", bytes(4096))),
+        (1, lambda: bucket.put("d/x/y/z/new")),
+        (1, lambda: bucket.delete_object(Key="d/x/y/z/new")),
         (1, lambda: bucket.get("d/new")),
         (1, lambda: bucket.etag("d/new")),
         (3, lambda: bucket.list_objects_v2(Prefix="d/")),

@@ -169,27 +169,15 @@ def test_a_killed_gateway_leaves_nothing_after_the_expiry(cluster, bucket):
 
 
 @pytest.mark.parametrize("verb", ["PUT", "DELETE"])
-def test_a_killed_gateway_leaves_no_empty_parents_after_the_expiry(cluster, gateway, bucket, verb):
-    def kill_between_file_and_parents():
-        doomed = cluster.serve("doomed")
-        assert gateway.call("DELETE" if verb == "PUT" else "PUT", path) == b""
-        call = doomed.begin(verb, path)
-        wait_for(lambda: top.exists() if verb == "PUT" else gateway.call("GET", path) == "NoSuchKey", pause=0)
-        cluster.kill("doomed")
-        call.close()
-        return top.exists() and gateway.call("GET", path) == "NoSuchKey"
-
+def test_a_killed_gateway_leaves_no_empty_parents(cluster, gateway, bucket, verb):
     top, path = bucket.dir / "d", f"/{bucket.name}/{'d/' * 60}f"
-    bucket.put("inbox/f")
-    os.remove(bucket.dir / "inbox/f")
-    wait_for(kill_between_file_and_parents)
-    cluster.serve("sweeper", "--upload-expiry=1s")
-    try:
-        # The last request of the dead gateway may have stored the file after all.
-        wait_for(lambda: not top.exists() or gateway.call("GET", path) == b"")
-    finally:
-        cluster.kill("sweeper")
-    assert (bucket.dir / "inbox").exists()
+    doomed = cluster.serve("doomed")
+    assert gateway.call("DELETE" if verb == "PUT" else "PUT", path) == b""
+    call = doomed.begin(verb, path)
+    wait_for(lambda: top.exists() if verb == "PUT" else gateway.call("GET", path) == "NoSuchKey", pause=0)
+    cluster.kill("doomed")
+    call.close()
+    assert (top.exists(), gateway.call("GET", path)) == ((True, b"") if verb == "PUT" else (False, "NoSuchKey"))
 
 
 def test_a_cluster_that_does_not_answer_gives_503_and_never_a_missing_key(cluster, bucket):

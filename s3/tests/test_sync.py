@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from rig import MIB, refused, run
+from rig import MIB, refused, run, wait_for
 
 
 def prefixes(bucket, **fields):
@@ -65,7 +65,7 @@ def test_other_bytes_under_a_key_have_a_later_time(cluster, bucket, size):
     cluster.pin(f"{bucket.path}/above-a-subtree/old/sub", 1)
     cached = {name: times(f"{name}/now/sub/f") for name in changes}
     # HTTP has whole seconds.
-    time.sleep(1)
+    wait_for(lambda: time.time() >= max(cached.values()).timestamp() + 1)
     for name, change in changes.items():
         key = f"{name}/now/sub/f"
         change(name)

@@ -2,6 +2,8 @@
 
 import json
 import os
+import re
+import shlex
 
 import pytest
 
@@ -41,6 +43,15 @@ def member_of(cluster, gateway, bucket, uid):
     key = cluster.add_key(f"{bucket.name}-{uid}", "--rw", user=f"{uid}:{uid},100")
     wait_for(lambda: gateway.call("HEAD", f"/{bucket.name}", key=key) == b"")
     return bucket.through(gateway.client(key))
+
+
+def restore_each_version(cluster, bucket, restored=""):
+    """Restores a path, and runs the commands that this prints. Returns the directories that these have made."""
+    printed = cluster.pando("trash", "restore", bucket.path + restored)
+    commands = [shlex.split(it) for it in re.findall(r"pando (trash restore \S+ --ino.*)", printed)]
+    for words in commands:
+        cluster.pando(*words)
+    return [bucket.dir / os.path.relpath(words[-1], bucket.path) for words in commands]
 
 
 def permissions(path):
@@ -84,17 +95,12 @@ def test_a_restore_finds_the_keys_of_a_prefix_that_has_come_and_gone(cluster, bu
     assert restored == dict(steps)
 
 
-def test_a_restore_gives_each_path_its_last_kind_and_its_last_mode(cluster, bucket):
+def test_a_restore_gives_each_path_its_last_kind(cluster, bucket):
     put_and_delete(bucket, "a/x", "a", "b", "b/x", "d/a/x", "d/a", *["d/lock"] * 30)
-    bucket.put("d/secret")
-    (bucket.dir / "d").chmod(0o700)
-    for key in ["d/secret", "d/"]:
-        bucket.delete_object(Key=key)
     cluster.pando("quota", "set", bucket.path, "--files=15")
     # These are the prefixes `a/` and `d/a/`, and the object `b`.
     assert json.loads(cluster.pando("--json", "trash", "restore", bucket.path))["separate"] == 3
-    assert bucket.listed() == ["a", "b/x", "d/a", "d/lock", "d/secret"]
-    assert (bucket.dir / "d").stat().st_mode & 0o777 == 0o700
+    assert bucket.listed() == ["a", "b/x", "d/a", "d/lock"]
 
 
 def test_a_restore_brings_no_ended_upload_back(cluster, bucket):
@@ -112,49 +118,49 @@ def test_a_restore_brings_no_ended_upload_back(cluster, bucket):
 
 @pytest.mark.parametrize("kind", ["plain", "key", "key that goes first"])
 @pytest.mark.parametrize("restored", ["", "/d"])
-def test_a_private_directory_comes_back_private_after_a_later_prefix(cluster, bucket, restored, kind):
+def test_a_private_directory_joins_no_later_prefix_and_comes_back_by_its_command(cluster, bucket, restored, kind):
     delete_private_directory(bucket, "d/secret", kind=kind)
     put_and_delete(bucket, "d/lock")
     bucket.put_object(Key="d/", ContentType="text/last")
     bucket.delete_object(Key="d/")
-    cluster.pando("trash", "restore", bucket.path + restored)
+    copies = restore_each_version(cluster, bucket, restored)
     assert bucket.head_object(Key="d/")["ContentType"] == "text/last"
-    assert (sorted(os.listdir(bucket.dir / "d")), permissions(bucket.dir / "d")) == (["lock", "secret"], (7, 0o750))
+    assert (os.listdir(bucket.dir / "d"), permissions(bucket.dir / "d")) == (["lock"], (0, 0o755))
+    assert [(os.listdir(it), permissions(it)) for it in copies] == [(["secret"], (7, 0o750))]
 
 
-def test_the_private_directories_of_two_users_come_back_to_neither(cluster, bucket):
+def test_the_private_directories_of_two_users_stay_apart(cluster, bucket):
     delete_private_directory(bucket, "d/first", uid=7)
     delete_private_directory(bucket, "d/second", uid=8)
-    assert "Restored with another owner or group: 1." in cluster.pando("trash", "restore", bucket.path)
-    assert (sorted(os.listdir(bucket.dir / "d")), permissions(bucket.dir / "d")) == (["first", "second"], (0, 0o700))
+    found = [(os.listdir(it), permissions(it)) for it in [*restore_each_version(cluster, bucket), bucket.dir / "d"]]
+    assert found == [(["first"], (7, 0o750)), (["second"], (8, 0o750))]
 
 
 @pytest.mark.parametrize("kind", ["prefix", "living", "key"])
 @pytest.mark.parametrize("prefix", ["team/d/", "team/d/e/"])
-def test_the_prefixes_of_a_team_come_back_for_the_team(cluster, gateway, bucket, tmp_path, kind, prefix):
-    make_team(cluster, bucket, tmp_path, "u:7:rwx,d:u:7:rwx,d:o::-")
-    member = member_of(cluster, gateway, bucket, 7)
-    put_and_delete(bucket, f"{prefix}first")
+def test_the_prefixes_of_one_member_come_back_for_the_team(cluster, gateway, bucket, tmp_path, kind, prefix):
+    make_team(cluster, bucket, tmp_path, "g:100:rwx,d:g:100:rwx,d:o::-")
+    writer, reader = (member_of(cluster, gateway, bucket, uid) for uid in [7, 8])
+    put_and_delete(writer, f"{prefix}first")
     if kind == "living":
-        member.put(f"{prefix}kept")
-    put_and_delete(member, f"{prefix}second")
+        writer.put(f"{prefix}kept")
+    put_and_delete(writer, f"{prefix}second")
     if kind == "key":
-        put_and_delete(bucket, prefix)
-        put_and_delete(member, prefix)
+        put_and_delete(writer, prefix)
     cluster.pando("trash", "restore", f"{bucket.path}/{prefix}")
-    assert {f"{prefix}first", f"{prefix}second"} <= set(member.listed(Prefix=prefix))
+    assert {f"{prefix}first", f"{prefix}second"} <= set(reader.listed(Prefix=prefix))
 
 
 @pytest.mark.parametrize("is_alive", [False, True])
-def test_the_prefixes_of_a_group_come_back_for_the_group(cluster, gateway, bucket, tmp_path, is_alive):
-    make_team(cluster, bucket, tmp_path, "g:100:rwx,d:g:100:rwx,d:o::-")
+def test_the_public_prefixes_of_two_users_join(cluster, gateway, bucket, is_alive):
+    bucket.dir.chmod(0o777)
     first, second = (member_of(cluster, gateway, bucket, uid) for uid in [7, 8])
-    put_and_delete(first, "team/d/first")
+    put_and_delete(first, "d/first")
     if is_alive:
-        second.put("team/d/kept")
-    put_and_delete(second, "team/d/second")
-    cluster.pando("trash", "restore", f"{bucket.path}/team/d")
-    assert {"team/d/first", "team/d/second"} <= set(first.listed(Prefix="team/d/"))
+        second.put("d/kept")
+    put_and_delete(second, "d/second")
+    cluster.pando("trash", "restore", f"{bucket.path}/d")
+    assert {"d/first", "d/second"} <= set(first.listed())
 
 
 def test_a_user_gets_no_outdated_key_of_another_member(cluster, gateway, bucket, tmp_path):
@@ -184,14 +190,15 @@ def test_a_later_delete_of_another_member_hides_no_key_of_a_user(cluster, gatewa
     assert [it["path"] for it in map(json.loads, plan.splitlines()) if "choice" in it] == [f"{bucket.path}/team/d/own"]
 
 
-def test_a_stranger_does_not_become_the_owner_of_a_prefix_of_a_team(cluster, gateway, bucket, tmp_path):
+def test_a_stranger_gets_no_key_of_a_team_with_his_prefix(cluster, gateway, bucket, tmp_path):
     make_team(cluster, bucket, tmp_path, "u:7:rwx,u:9:rwx,d:g:200:rwx,d:g::-,d:o::-")
     member, stranger = (member_of(cluster, gateway, bucket, uid) for uid in [7, 9])
     put_and_delete(member, "team/d/secret")
     put_and_delete(stranger, "team/d/lock")
-    cluster.pando("trash", "restore", f"{bucket.path}/team/d")
+    (copy,) = restore_each_version(cluster, bucket, "/team/d")
+    assert (stranger.listed(Prefix="team/d/"), os.listdir(copy)) == (["team/d/lock"], ["secret"])
     with refused("AccessDenied"):
-        stranger.listed(Prefix="team/d/")
+        stranger.listed(Prefix=f"team/{copy.name}/")
 
 
 def test_an_object_before_a_prefix_does_not_stop_a_restore(cluster, bucket):
@@ -224,15 +231,6 @@ def test_a_copy_with_another_group_does_not_open_to_that_group(cluster, gateway,
         stranger.get("team/f")
 
 
-@pytest.mark.parametrize("acl", ["d:u:9:rwx", "d:g::rx"])
-def test_a_default_acl_gives_no_prefix_to_a_user_whom_it_keeps_out(cluster, gateway, bucket, tmp_path, acl):
-    make_team(cluster, bucket, tmp_path, f"u:7:rwx,u:8:rwx,d:o::-,{acl}")
-    for uid in [7, 8]:
-        put_and_delete(member_of(cluster, gateway, bucket, uid), f"team/d/{uid}")
-    cluster.pando("trash", "restore", f"{bucket.path}/team/d")
-    assert (sorted(os.listdir(bucket.dir / "team/d")), permissions(bucket.dir / "team/d")) == (["7", "8"], (0, 0o700))
-
-
 @pytest.mark.parametrize("removed", ["d", "d/f"])
 def test_a_private_prefix_of_another_deletion_sets_no_limit(cluster, bucket, removed):
     delete_private_directory(bucket, "d/secret")
@@ -248,13 +246,10 @@ def test_private_keys_reach_a_public_living_directory_only_by_a_merge(cluster, b
     delete_private_directory(bucket, "d/secret")
     bucket.put("d/kept")
     put_and_delete(bucket, "d/lock")
-    with pytest.raises(AssertionError, match="more users may read it"):
-        cluster.pando("trash", "restore", f"{bucket.path}/d")
-    assert bucket.listed() == ["d/kept"]
-    cluster.pando("trash", "restore", f"{bucket.path}/d", f"--to={bucket.path}/copy")
-    assert permissions(bucket.dir / "copy") == (7, 0o750)
+    assert json.loads(cluster.pando("--json", "trash", "restore", f"{bucket.path}/d"))["other_permissions"] == 1
+    assert bucket.listed() == ["d/kept", "d/lock"]
     cluster.pando("trash", "restore", "--merge", f"{bucket.path}/d")
-    assert bucket.listed(Prefix="d/") == ["d/kept", "d/lock", "d/secret"]
+    assert bucket.listed() == ["d/kept", "d/lock", "d/secret"]
 
 
 @pytest.mark.parametrize("parent", ["removed", "living", "elsewhere"])
@@ -270,7 +265,7 @@ def test_no_prefix_leaves_its_private_parent(cluster, bucket, parent):
     if parent == "elsewhere":
         restore.append(f"--to={bucket.path}/copy/e")
     plan = map(json.loads, cluster.pando(*restore, "--dry-run").splitlines())
-    assert [it["path"] for it in plan if it.get("choice") == "separate"] == [f"{bucket.path}/d"]
+    assert [it["path"] for it in plan if it.get("choice") == "other_permissions"] == [f"{bucket.path}/d"]
     cluster.pando(*restore)
     assert [key.split("/", 1)[1] for key in bucket.listed()] == ["e/lock"]
 

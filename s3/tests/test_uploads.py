@@ -213,8 +213,9 @@ def test_root_and_the_owner_of_a_bucket_list_and_abort_all_uploads(cluster, gate
 
 
 def abandon_completion(gateway, bucket, data):
+    """Leaves a completion that has to copy, because its upload has no part 1."""
     upload = {"Key": "f", "UploadId": bucket.create_multipart_upload(Key="f")["UploadId"]}
-    parts = [{"PartNumber": n, "ETag": bucket.upload_part(PartNumber=n, Body=data, **upload)["ETag"]} for n in range(1, 17)]
+    parts = [{"PartNumber": n, "ETag": bucket.upload_part(PartNumber=n, Body=data, **upload)["ETag"]} for n in range(2, 18)]
     listed = "".join("<Part><PartNumber>{PartNumber}</PartNumber><ETag>{ETag}</ETag></Part>".format(**it) for it in parts)
     body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
     idle = gateway.metric("free_budget_bytes")
