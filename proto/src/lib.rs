@@ -23,6 +23,7 @@ pub mod methods;
 mod name;
 pub mod operation;
 pub mod random;
+pub mod removers;
 pub mod rights;
 pub mod snapshots;
 mod sparse;

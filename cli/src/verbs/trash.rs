@@ -5,9 +5,10 @@
 //! `pando trash ls PATH`. JSON: the keys of `pando ls`, `path`, `removed_at_ns`, `expires_ns`.
 //!
 //! `pando trash restore`. JSON: `path`, `files`, `directories`, `bytes`, `existing`, `older`, `forbidden`, `of_others`,
-//! `separate`, `replaced`, `uncertain`, `changed_owners`, `may_be_incomplete`, `is_dry_run`. With `--dry-run`, a line for each name comes
-//! first: `path`, `is_dir`, `removed_at_ns`, `program` (null if unknown), and `choice`, which is `restored`, `uncertain`,
-//! `separate`, `replaced`, `older`, `forbidden`, `existing` or `too_deep`.
+//! `separate`, `replaced`, `other_permissions`, `uncertain`, `changed_owners`, `may_be_incomplete`, `is_dry_run`. With
+//! `--dry-run`, a line for each name comes first: `path`, `ino`, `is_dir`, `removed_at_ns`, `program` (null if unknown), and
+//! `choice`, which is `restored`, `uncertain`, `separate`, `replaced`, `older`, `forbidden`, `existing`, `other_permissions`
+//! or `too_deep`.
 
 mod restore;
 

@@ -5,27 +5,21 @@
 //! | `mod` | the settings of trashes |
 //! | `place` | the entries of one directory, and the search for those of a path |
 //! | `list` | listings |
-//! | `deletion` | the rules that tell the entries of one deletion from others |
-//! | `selection` | the entries that a restore brings back |
-//! | `plan` | their new places, and the checks of a restore |
-//! | `twins` | the directories of a plan that have one path |
-//! | `audience` | the users who may look into such a directory |
+//! | `survey` | the reads that the plan of a restore asks for; `pando_mds_core::restore` makes that plan |
+//! | `plan` | the checks of a restore |
 //! | `preview` | the plan as its caller sees it |
 //! | `restore` | the copy of these entries |
 //! | `content` | the copy of one file |
 //! | `living` | the source of a file that still has another name |
 
-mod audience;
 mod content;
-mod deletion;
 mod list;
 mod living;
 mod place;
 mod plan;
 mod preview;
 mod restore;
-mod selection;
-mod twins;
+mod survey;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};

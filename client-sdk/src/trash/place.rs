@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use pando_proto::mds::{self, Attr, FileKind, ReadTrashRequest, ReadTrashResponse, Remover, TrashKey};
-use pando_proto::{Errno, MAX_PATH_BYTES, holds_uploads};
+use pando_mds_core::restore::MAX_LEVELS;
+pub(super) use pando_mds_core::restore::{Entries, Entry};
+use pando_proto::mds::{self, ReadTrashRequest, ReadTrashResponse};
+use pando_proto::{Errno, holds_uploads};
 
 use crate::client::call;
 use crate::path::Checked;
@@ -16,72 +18,20 @@ use crate::{Client, Dir, Error, ReadDirOptions, Result, path};
 
 /// Directories that are read at the same time.
 pub(super) const PARALLEL_PLACES: usize = 16;
-/// Removed directories through which a rank descends: as many as a path can have.
-const MAX_LEVELS: usize = MAX_PATH_BYTES / 2;
 /// Removed directories that a request names at first.
 const SHORT_WAY_LEVELS: usize = 32;
 
-/// An entry of a trash.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Entry {
-    pub key: TrashKey,
-    pub attr: Attr,
-    pub expires: i64,
-    pub dir_mtime: i64,
-    /// The inode lives on under another name, and a restore links to it.
-    pub is_linked: bool,
-    /// The inode lives on under another name, and a restore copies it. `attr` has its present attributes.
-    pub is_copy_of_living: bool,
-    /// The caller may not read the content.
-    pub is_forbidden: bool,
-    /// The program that has removed the name. It is empty in entries of release 0.4.
-    pub remover: Remover,
-    /// A restore has chosen the entry, although it may belong to an earlier deletion.
-    pub is_uncertain: bool,
-}
-
-impl Entry {
-    fn from_proto(entry: mds::TrashEntry) -> Result<Self> {
-        let mds::TrashEntry {
-            key: Some(mut key),
-            attr: Some(attr),
-            expires,
-            dir_mtime,
-            is_linked,
-            is_forbidden,
-            remover,
-            ..
-        } = entry
-        else {
-            return Err(Error::protocol("an entry of the trash without a name or attributes"));
-        };
-        path::check_name(&key.name)?;
-        // The copy does not keep the buffer of the answer alive.
-        key.name = Bytes::copy_from_slice(&key.name);
-        let mut remover = remover.unwrap_or_default();
-        remover.program = Bytes::copy_from_slice(&remover.program);
-        Ok(Self {
-            key,
-            attr,
-            expires,
-            dir_mtime,
-            is_linked,
-            is_copy_of_living: false,
-            is_forbidden,
-            remover,
-            is_uncertain: false,
-        })
-    }
-
-    pub fn is_dir(&self) -> bool {
-        self.attr.kind() == FileKind::Directory
-    }
-
-    /// Returns true for a directory that a put has made. It goes with its last S3 key, and the next key makes another one.
-    /// So one deletion may have removed its name several times (R149).
-    pub fn is_prefix(&self) -> bool {
-        self.is_dir() && self.attr.digest.is_some()
-    }
+fn entry_of(entry: mds::TrashEntry) -> Result<Entry> {
+    let mds::TrashEntry { expires, dir_mtime, is_linked, is_forbidden, .. } = entry;
+    let (Some(mut key), Some(attr)) = (entry.key, entry.attr) else {
+        return Err(Error::protocol("an entry of the trash without a name or attributes"));
+    };
+    path::check_name(&key.name)?;
+    // The copies do not keep the buffer of the answer alive.
+    key.name = Bytes::copy_from_slice(&key.name);
+    let mut remover = entry.remover.unwrap_or_default();
+    remover.program = Bytes::copy_from_slice(&remover.program);
+    Ok(Entry { key, attr, expires, dir_mtime, is_linked, is_forbidden, remover, ..Entry::default() })
 }
 
 /// See the [module](self).
@@ -92,14 +42,6 @@ pub(super) struct Place {
     /// The removed directories between that one and this one, the last of which is this one.
     pub below: Vec<Arc<Entry>>,
     pub path: PathBuf,
-}
-
-/// The entries of a directory, ordered by name and then by time.
-#[derive(Default)]
-pub(super) struct Entries {
-    pub list: Vec<Entry>,
-    /// The trash has lost no entry that was removed after this time.
-    pub complete_since: i64,
 }
 
 /// Returns true if an error only says that a directory is not there for the caller.
@@ -140,11 +82,6 @@ impl Place {
             Err(error) if is_out_of_reach(&error) => Ok(None),
             Err(error) => Err(error),
         }
-    }
-
-    /// Returns the present attributes of this living directory.
-    pub async fn living_attr(&self) -> Result<Attr> {
-        Ok(*self.dir.client().stat(self.dir.checked(), false).await?.as_proto())
     }
 
     pub fn path_of(&self, name: &[u8]) -> PathBuf {
@@ -197,7 +134,7 @@ impl Place {
             let page = self.read(ReadTrashRequest { name: name.clone(), after, ..ReadTrashRequest::default() }).await?;
             entries.complete_since = page.complete_since;
             for entry in page.entries {
-                let entry = Entry::from_proto(entry)?;
+                let entry = entry_of(entry)?;
                 let is_hidden = name.is_empty() && entry.is_dir() && holds_uploads(&entry.key.name);
                 if !is_hidden {
                     entries.list.push(entry);

@@ -1,10 +1,12 @@
 //! [`RestorePlan`]: the plan of a restore, as its caller sees it.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt as _;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+
+use pando_mds_core::restore::{LeftOut, Omission};
 
 use super::place::Entry;
 use super::plan::Plan;
@@ -32,6 +34,9 @@ pub enum RestoreChoice {
     TooDeep,
     /// The earlier file is left out, because a rename has given its name to another one.
     Replaced,
+    /// The directory is left out, because a later one with its path has other permissions. A restore with its
+    /// [`ino`](PlannedEntry::ino) brings it back.
+    OtherPermissions,
 }
 
 /// A removed name that a restore has considered.
@@ -40,6 +45,8 @@ pub enum RestoreChoice {
 pub struct PlannedEntry {
     /// The path that the name had.
     pub path: PathBuf,
+    /// The inode number, for [`RestoreOptions::ino`].
+    pub ino: u64,
     /// The name was that of a directory.
     pub is_dir: bool,
     /// The time of the removal.
@@ -54,7 +61,27 @@ impl PlannedEntry {
     pub(super) fn of(path: PathBuf, entry: &Entry, choice: RestoreChoice) -> Self {
         let program = &entry.remover.program;
         let program = (!program.is_empty()).then(|| OsString::from_vec(program.to_vec()));
-        Self { path, is_dir: entry.is_dir(), removed_at: from_nanos(entry.key.removed_at), program, choice }
+        Self {
+            path,
+            ino: entry.key.ino,
+            is_dir: entry.is_dir(),
+            removed_at: from_nanos(entry.key.removed_at),
+            program,
+            choice,
+        }
+    }
+
+    pub(super) fn left_out(LeftOut { path, entry, why }: LeftOut) -> Self {
+        let choice = match why {
+            Omission::Separate => RestoreChoice::Separate,
+            Omission::Older => RestoreChoice::Older,
+            Omission::Forbidden => RestoreChoice::Forbidden,
+            Omission::Existing => RestoreChoice::Existing,
+            Omission::TooDeep => RestoreChoice::TooDeep,
+            Omission::Replaced => RestoreChoice::Replaced,
+            Omission::OtherPermissions => RestoreChoice::OtherPermissions,
+        };
+        Self::of(path, &entry, choice)
     }
 
     fn restored(path: PathBuf, entry: &Entry) -> Self {
@@ -95,11 +122,9 @@ impl RestorePlan<'_> {
     /// all below it.
     pub fn entries(&self) -> impl Iterator<Item = PlannedEntry> {
         let restored = self.0.folders.iter().filter(|folder| !folder.is_skipped).flat_map(|folder| {
-            let source = &folder.source;
-            let own = folder.restored_removal();
-            let own = own.map(|entry| PlannedEntry::restored(source.path.clone(), entry));
-            let files =
-                folder.files.iter().map(|(_, entry)| PlannedEntry::restored(source.path_of(&entry.key.name), entry));
+            let own = folder.restored_removal().map(|entry| PlannedEntry::restored(folder.path.clone(), entry));
+            let path_of = |entry: &Entry| folder.path.join(OsStr::from_bytes(&entry.key.name));
+            let files = folder.entries().map(move |entry| PlannedEntry::restored(path_of(entry), entry));
             own.into_iter().chain(files)
         });
         restored.chain(self.0.left_out.iter().cloned())
@@ -111,9 +136,8 @@ impl RestorePlan<'_> {
         let mut copied = BTreeSet::new();
         for folder in self.0.folders.iter().filter(|folder| !folder.is_skipped) {
             expected.directories += u64::from(folder.is_missing());
-            expected.files += folder.files.len() as u64;
-            for (_, entry) in folder.files.iter().filter(|(_, entry)| !entry.is_linked && copied.insert(entry.key.ino))
-            {
+            expected.files += folder.entries().count() as u64;
+            for entry in folder.entries().filter(|entry| !entry.is_linked && copied.insert(entry.key.ino)) {
                 expected.bytes = expected.bytes.saturating_add(entry.attr.size);
             }
         }

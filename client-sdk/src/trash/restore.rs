@@ -9,13 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_proto::mds::DataHome;
-use pando_proto::{Errno, Reason, acl};
+use pando_proto::{Errno, Reason};
 use parking_lot::Mutex;
 
 use super::content::{self, MAX_CONTENTS, read_contents};
 use super::living::LivingInode;
-use super::place::{Entry, PARALLEL_PLACES};
-use super::plan::{Folder, Plan};
+use super::place::{Entry, PARALLEL_PLACES, Place};
+use super::plan::{Files, Folder, Plan};
 use crate::path::Checked;
 use crate::{Client, Condition, Dir, Error, PutOptions, Result};
 
@@ -72,12 +72,14 @@ pub struct Restored {
     /// The number of entries that came back although an earlier deletion may have removed them.
     /// [`plan_restore`](Client::plan_restore) names them.
     pub uncertain: u64,
+    /// The number of directories that were left out because a later one with their path has other permissions.
+    /// [`plan_restore`](Client::plan_restore) names them.
+    pub other_permissions: u64,
     /// The number of entries that were left out because the caller may not read them.
     pub forbidden: u64,
     /// The number of entries directly in living directories that were left out because they belong to other users.
     pub of_others: u64,
-    /// The number of copies that the caller could not give to the old user or group. A directory also counts if it joins the
-    /// private ones of different users, and so belongs to the caller.
+    /// The number of copies that the caller could not give to the old user or group.
     pub changed_owners: u64,
     /// Entries of the same deletion may have ended already, by their time or for lack of space.
     pub may_be_incomplete: bool,
@@ -197,19 +199,13 @@ impl Restore<'_> {
     }
 
     async fn finish_directory(&self, folders: &[Folder], at: usize) -> Result<()> {
-        let Folder { source, attr, joined, destination: Some(dir), .. } = &folders[at] else { return Ok(()) };
-        let mut xattrs = content::read_dir_xattrs(source).await?;
-        // The plan takes the ACL from a directory whose twins have no common team.
-        if attr.mode_with_acl.is_none() {
-            xattrs.retain(|xattr| !acl::XATTRS.contains(&&xattr.name[..]));
-        }
-        // If two attributes have one name, the later one stays.
-        if let Some(joined) = joined {
-            xattrs.extend(joined.read_key_xattrs().await?);
+        let Folder { model, attr, destination: Some(dir), .. } = &folders[at] else { return Ok(()) };
+        let mut xattrs = Vec::new();
+        if let Some(model) = model {
+            xattrs = content::read_dir_xattrs(model).await?;
         }
         let has_owner = content::set_attributes(self.client, dir.checked(), attr, &xattrs).await?;
-        let is_for_caller = joined.as_ref().is_some_and(|joined| joined.is_for_caller);
-        self.outcome.lock().changed_owners += u64::from(!has_owner || is_for_caller);
+        self.outcome.lock().changed_owners += u64::from(!has_owner);
         // The digest makes a directory an S3 key, or lets it go with its last key. The attributes would end it (R149).
         let Some(digest) = attr.digest else { return Ok(()) };
         let options = PutOptions::default().digest(digest).condition(Condition::PRESENT);
@@ -226,47 +222,48 @@ impl Restore<'_> {
         let mut groups = Vec::new();
         let mut living = Vec::new();
         let mut links = Vec::new();
-        for folder in folders {
-            let Some(dir) = &folder.twin_of.map_or(folder, |first| &folders[first]).destination else { continue };
-            let files = folder.files.iter().map(|(name, entry)| (dir.checked().join(name), entry));
+        let all = folders.iter().flat_map(|folder| folder.files.iter().map(|files| (&folder.destination, files)));
+        for (destination, Files { source, list }) in all {
+            let Some(dir) = destination else { continue };
+            let files = list.iter().map(|(name, entry)| (dir.checked().join(name), entry));
             let (firsts, others): (Vec<_>, Vec<_>) =
                 files.partition(|(_, entry)| !entry.is_linked && seen.insert(entry.key.ino));
             let (of_living, firsts): (Vec<_>, Vec<_>) =
                 firsts.into_iter().partition(|(_, entry)| entry.is_copy_of_living);
-            living.extend(of_living.into_iter().map(|(path, entry)| self.copy_living(folder, path, entry)));
-            groups.extend(firsts.chunks(MAX_CONTENTS).map(|group| self.copy_group(folder, group.to_vec())));
-            links.extend(others.into_iter().map(|(path, entry)| self.link(folder, path, entry)));
+            living.extend(of_living.into_iter().map(|(path, entry)| self.copy_living(source, path, entry)));
+            groups.extend(firsts.chunks(MAX_CONTENTS).map(|group| self.copy_group(source, group.to_vec())));
+            links.extend(others.into_iter().map(|(path, entry)| self.link(source, path, entry)));
         }
         stream::iter(groups).buffer_unordered(PARALLEL_GROUPS).try_collect::<()>().await?;
         stream::iter(living).buffer_unordered(PARALLEL_GROUPS).try_collect::<()>().await?;
         stream::iter(links).buffer_unordered(PARALLEL_PLACES).try_collect().await
     }
 
-    async fn copy_group(&self, folder: &Folder, group: Vec<(Checked, &Entry)>) -> Result<()> {
+    async fn copy_group(&self, source: &Place, group: Vec<(Checked, &Entry)>) -> Result<()> {
         let entries: Vec<&Entry> = group.iter().map(|(_, entry)| *entry).collect();
-        let contents = read_contents(&folder.source, &entries).await?;
+        let contents = read_contents(source, &entries).await?;
         // Each large file has its own buffers, so these are copied one after the other.
         let width = if contents.iter().any(|content| content.placement.is_some()) { 1 } else { MAX_CONTENTS };
         let copies = group.iter().zip(contents).map(async |((path, entry), content)| {
             if content.placement.is_some_and(|placement| placement.home() == DataHome::Lost) {
-                self.damaged.lock().insert(entry.key.ino, folder.source.path_of(&entry.key.name));
+                self.damaged.lock().insert(entry.key.ino, source.path_of(&entry.key.name));
                 return Ok(());
             }
-            self.note_copy(entry, content::copy(&folder.source, entry, content, path).await)
+            self.note_copy(entry, content::copy(source, entry, content, path).await)
         });
         stream::iter(copies.collect::<Vec<_>>()).buffer_unordered(width).try_collect().await
     }
 
     /// Copies a file that still has a living name.
-    async fn copy_living(&self, folder: &Folder, path: Checked, entry: &Entry) -> Result<()> {
+    async fn copy_living(&self, source: &Place, path: Checked, entry: &Entry) -> Result<()> {
         // The futures of all files exist at once, so each one has to be small until it runs.
         let copying = Box::pin(async {
-            let content = LivingInode::of(&folder.source, entry).read_content().await?;
-            content::copy(&folder.source, entry, content, &path).await
+            let content = LivingInode::of(source, entry).read_content().await?;
+            content::copy(source, entry, content, &path).await
         });
         match copying.await {
             Err(error) if error.reason() == Reason::Corrupt => {
-                self.damaged.lock().insert(entry.key.ino, folder.source.path_of(&entry.key.name));
+                self.damaged.lock().insert(entry.key.ino, source.path_of(&entry.key.name));
                 Ok(())
             }
             copied => self.note_copy(entry, copied),
@@ -282,14 +279,14 @@ impl Restore<'_> {
         Ok(())
     }
 
-    async fn link(&self, folder: &Folder, path: Checked, entry: &Entry) -> Result<()> {
+    async fn link(&self, source: &Place, path: Checked, entry: &Entry) -> Result<()> {
         if self.damaged.lock().contains_key(&entry.key.ino) {
             return Ok(());
         }
         let copy = self.copies.lock().get(&entry.key.ino).copied();
         // Somebody has taken the first name since the plan was made.
         if copy.is_none() && entry.is_copy_of_living {
-            return self.copy_living(folder, path, entry).await;
+            return self.copy_living(source, path, entry).await;
         }
         if self.unless_taken(self.client.link_by_ino(copy.unwrap_or(entry.key.ino), &path).await)?.is_some() {
             self.count_file(0, true);

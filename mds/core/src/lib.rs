@@ -71,6 +71,7 @@ mod pool_io;
 pub mod records;
 pub mod repair;
 mod resolve;
+pub mod restore;
 pub mod snapshots;
 mod spill;
 mod split;

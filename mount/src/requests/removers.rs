@@ -7,6 +7,7 @@ use bytes::Bytes;
 use lru::LruCache;
 use pando_client::Cache;
 use pando_proto::mds::{RemovalManner, Remover};
+use pando_proto::removers::{DRIVER_PROGRAMS, REMOVAL_PROGRAMS};
 use parking_lot::Mutex;
 
 use crate::requests::call::Call;
@@ -18,9 +19,7 @@ const MAX_THREADS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
 const MAX_USES: NonZeroUsize = NonZeroUsize::new(16 * 1024).unwrap();
 /// The time after which `/proc` is read again for a thread, which may have started another program.
 const PROCESS_LIFETIME: Duration = Duration::from_millis(5);
-/// Programs that remove what another program names, programs that start them for many names, and the shells between both.
-const REMOVAL_PROGRAMS: [&str; 3] = ["rm", "rmdir", "unlink"];
-const DRIVER_PROGRAMS: [&str; 5] = ["find", "xargs", "parallel", "fd", "fdfind"];
+/// The shells between a driver and its removal program.
 const SHELLS: [&str; 3] = ["sh", "bash", "dash"];
 /// Shells between a driver and its removal program.
 const MAX_SHELLS: usize = 2;

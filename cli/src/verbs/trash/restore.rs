@@ -1,5 +1,6 @@
 //! `pando trash restore`: the plan, the copy, and the report of what was left out.
 
+use std::cmp::Reverse;
 use std::path::Path;
 
 use pando_client::{Client, Errno, PlannedEntry, RestoreChoice, RestoreOptions, RestorePlan, Restored};
@@ -24,7 +25,8 @@ pub async fn run(session: &Session, client: &Client, args: RestoreArgs) -> Resul
     let path = plan.destination().to_owned();
     if args.dry_run {
         print_plan(session, &plan)?;
-        return print_counts(session, &path, &plan.expected(), true);
+        print_counts(session, &path, &plan.expected(), true)?;
+        return if session.json { Ok(()) } else { print_commands(&Vec::from_iter(plan.entries())) };
     }
     let mut notable: Vec<PlannedEntry> = plan.entries().filter(|it| it.choice != RestoreChoice::Restored).collect();
     notable.sort_by_key(|entry| entry.removed_at);
@@ -42,6 +44,9 @@ pub async fn run(session: &Session, client: &Client, args: RestoreArgs) -> Resul
         // The last ones are the most likely to be missed.
         output::line(names_of(notable.iter().rev(), RestoreChoice::Separate))?;
     }
+    if !session.json {
+        print_commands(&notable)?;
+    }
     print_warnings(&restored, &notable);
     Ok(())
 }
@@ -56,6 +61,7 @@ fn word_of(choice: RestoreChoice) -> &'static str {
         RestoreChoice::Existing => "existing",
         RestoreChoice::TooDeep => "too_deep",
         RestoreChoice::Replaced => "replaced",
+        RestoreChoice::OtherPermissions => "other_permissions",
         _ => "other",
     }
 }
@@ -82,12 +88,37 @@ fn names_of<'a>(entries: impl Iterator<Item = &'a PlannedEntry>, choice: Restore
     lines.join("\n")
 }
 
+/// Prints the command that restores each directory which has other permissions than a later one with its path.
+fn print_commands(entries: &[PlannedEntry]) -> Result<(), Failure> {
+    let mut dirs = Vec::from_iter(entries.iter().filter(|entry| entry.choice == RestoreChoice::OtherPermissions));
+    if dirs.is_empty() {
+        return Ok(());
+    }
+    dirs.sort_by_key(|dir| Reverse(dir.removed_at));
+    output::line(format!(
+        "Left out because a later directory with the same path has other permissions: {}. These commands restore them:",
+        dirs.len()
+    ))?;
+    for PlannedEntry { path, ino, .. } in dirs {
+        let [old, new] = [String::new(), format!(".{ino}")].map(|end| quoted(&(text_of(path) + &end)));
+        output::line(format!("  pando trash restore {old} --ino {ino} --to {new}"))?;
+    }
+    Ok(())
+}
+
+/// Returns a word as a shell reads it.
+fn quoted(word: &str) -> String {
+    let is_plain = word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+=:@".contains(it));
+    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+}
+
 fn print_plan(session: &Session, plan: &RestorePlan<'_>) -> Result<(), Failure> {
     let mut entries: Vec<PlannedEntry> = plan.entries().collect();
     entries.sort_by(|one, other| one.path.cmp(&other.path));
     if session.json {
         return entries.iter().try_for_each(|entry| {
             let fields = [
+                ("ino", entry.ino.into()),
                 ("is_dir", entry.is_dir.into()),
                 ("removed_at_ns", nanos(entry.removed_at).into()),
                 ("program", program_text(entry).into()),
@@ -122,6 +153,7 @@ fn print_counts(session: &Session, path: &Path, restored: &Restored, is_dry_run:
             ("of_others", of_others.into()),
             ("separate", separate.into()),
             ("replaced", restored.replaced.into()),
+            ("other_permissions", restored.other_permissions.into()),
             ("uncertain", restored.uncertain.into()),
             ("changed_owners", changed_owners.into()),
             ("may_be_incomplete", restored.may_be_incomplete.into()),

@@ -29,6 +29,7 @@ mod quotas;
 mod races;
 mod random;
 mod repair;
+mod restores;
 mod retentions;
 mod rig;
 mod sizes;

@@ -68,7 +68,12 @@ impl Forest {
     /// Takes the names that the model has just removed. The nearest trash above their directories keeps them.
     pub fn note_removed_names(&mut self) {
         for removed in std::mem::take(&mut self.model.removed) {
-            let subtree = self.subtree_of(removed.dir);
+            // The directory may have gone with its last name.
+            let mut dir = removed.dir;
+            while !self.model.nodes.contains_key(&dir) {
+                dir = self.model.last_directories[&dir];
+            }
+            let subtree = self.subtree_of(dir);
             let mut above = self.cluster.with_ancestors(subtree);
             let Some(trash) = above.find(|id| self.cluster.subtrees[id].trash_seconds > 0) else { continue };
             let expires = self.now + self.cluster.subtrees[&trash].trash_seconds as i64 * SECOND;

@@ -6,13 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pando_proto::mds::{FileKind, RemovalManner};
+use pando_proto::removers::{DRIVER_PROGRAMS, REMOVAL_PROGRAMS};
 
-use super::place::Entry;
-
-/// Programs that remove what their user names. Several runs of them may be one deletion.
-const HAND_TOOLS: [&str; 4] = ["rm", "rmdir", "unlink", "pando"];
-/// Programs that remove many names for their user, and need none of them.
-const BULK_TOOLS: [&str; 5] = ["find", "xargs", "parallel", "fd", "fdfind"];
+use super::Entry;
 
 /// A session, a process in it, and its program.
 type Process<'a> = (u64, u32, &'a [u8]);
@@ -49,22 +45,22 @@ impl Verdict {
 }
 
 impl Entry {
-    pub fn process(&self) -> Process<'_> {
+    pub(super) fn process(&self) -> Process<'_> {
         let remover = &self.remover;
         if remover.process == 0 { UNKNOWN } else { (remover.session, remover.process, &remover.program[..]) }
     }
 
     /// Returns the place of the removal in time. A rank gives many entries of one log the same time.
-    pub fn order(&self) -> (i64, i64) {
+    pub(super) fn order(&self) -> (i64, i64) {
         (self.key.removed_at, self.remover.called_at)
     }
 
     /// Returns true if the process has found the name in a listing.
-    pub fn was_listed(&self) -> bool {
+    pub(super) fn was_listed(&self) -> bool {
         matches!(self.remover.manner(), RemovalManner::Listed | RemovalManner::Recursive)
     }
 
-    pub fn was_replaced(&self) -> bool {
+    pub(super) fn was_replaced(&self) -> bool {
         self.remover.manner() == RemovalManner::Replaced
     }
 
@@ -74,7 +70,7 @@ impl Entry {
     }
 
     /// Returns true if the removal is not just a step in the work of a program.
-    pub fn is_deliberate(&self) -> bool {
+    pub(super) fn is_deliberate(&self) -> bool {
         !self.follows_work() && !self.was_replaced()
     }
 }
@@ -83,12 +79,17 @@ fn runs_one_of((.., program): Process<'_>, tools: &[&str]) -> bool {
     tools.iter().any(|tool| tool.as_bytes() == program)
 }
 
+/// Returns true for a program that removes what its user names. Several runs of it may be one deletion.
+fn is_hand_tool(process: Process<'_>) -> bool {
+    runs_one_of(process, &REMOVAL_PROGRAMS) || process.2 == b"pando"
+}
+
 fn is_tool(process: Process<'_>) -> bool {
-    runs_one_of(process, &HAND_TOOLS) || runs_one_of(process, &BULK_TOOLS)
+    is_hand_tool(process) || runs_one_of(process, &DRIVER_PROGRAMS)
 }
 
 fn have_same_program(one: Process<'_>, other: Process<'_>) -> bool {
-    one.2 == other.2 || runs_one_of(one, &HAND_TOOLS) && runs_one_of(other, &HAND_TOOLS)
+    one.2 == other.2 || is_hand_tool(one) && is_hand_tool(other)
 }
 
 /// Returns the anchor for the entries of living directories. A program that is still busy there does not provide it.
@@ -102,7 +103,7 @@ pub(super) fn find_anchor<'a>(entries: impl Iterator<Item = &'a Entry> + Clone) 
 }
 
 /// See the [module](self).
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(super) struct Deletion {
     /// The last entry. Further anchors follow if its process has removed only directories.
     pub anchors: Vec<Entry>,
