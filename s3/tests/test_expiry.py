@@ -59,7 +59,14 @@ def test_what_pando_lacks_is_refused_and_the_old_rules_stay(bucket, fields):
 
 
 @pytest.mark.parametrize(
-    "inner", [b"<Filter><Suffix>.log</Suffix></Filter>", b"<Filter>logs/</Filter>", b"<Filtre><Prefix>a</Prefix></Filtre>"]
+    "inner",
+    [
+        b"<Filter><Suffix>.log</Suffix></Filter>",
+        b"<Filter>logs/</Filter>",
+        b"<Filter><Prefix/>logs/</Filter>",
+        b"<Filter><Prefix>a</Prefix></Filter><Filter></Filter>",
+        b"<Filtre><Prefix>a</Prefix></Filtre>",
+    ],
 )
 def test_an_unknown_filter_is_refused(gateway, bucket, inner):
     body = b"<Rule><Status>Enabled</Status>%s<Expiration><Days>1</Days></Expiration></Rule>" % inner

@@ -82,6 +82,9 @@ impl Document {
         if String::from_utf8_lossy(&body).contains("<![CDATA[") {
             return Err(Code::MalformedXML.because("the gateway reads no CDATA: escape the text"));
         }
+        if operation == "PutBucketLifecycleConfiguration" && has_stray_text(&String::from_utf8_lossy(&body)) {
+            return Err(Code::MalformedXML.because("a filter has text outside of its elements: put it into <Prefix>"));
+        }
         if text(&call.headers, "content-md5").is_some_and(|it| it != BASE64.encode_to_string(Md5::checksum(&body))) {
             return Err(Code::BadDigest.because("`Content-MD5` does not match the document"));
         }
@@ -110,6 +113,15 @@ impl Document {
         };
         Ok(reserved.attach(document))
     }
+}
+
+/// Returns true if lifecycle rules have text that is no value. The library would skip it, and so widen a filter.
+fn has_stray_text(document: &str) -> bool {
+    document.split('<').filter_map(|piece| piece.split_once('>')).any(|(tag, text)| {
+        let name = tag.split_whitespace().next().unwrap_or_default();
+        let has_no_value = tag.starts_with(['/', '!', '?']) || tag.ends_with('/');
+        (has_no_value || ["Rule", "Filter", "And"].contains(&name)) && !text.trim().is_empty()
+    })
 }
 
 /// Replaces the references to characters beyond U+FFFF, such as `&#128512;`, and to control characters, which listings use.

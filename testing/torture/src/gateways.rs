@@ -4,6 +4,8 @@
 //! curl. A call may fail during a fault, but no answer may be wrong. After each fault a gateway is killed, and then each
 //! key has to be right through a gateway and through a mount.
 
+mod expiry;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -26,6 +28,9 @@ const ADDRESSES: [&str; 2] = ["127.0.0.1:7280", "127.0.0.1:7281"];
 const CLIENTS: u64 = 3;
 const DIRECTORIES: [&str; 4] = ["", "a/", "a/b/", "c/d/"];
 const SIZES: [usize; 8] = [0, 100, 4096, 4096, 4096, 20_000, 100_000, 400_000];
+/// One content in so many needs two parts of this size.
+const LARGE_SHARE: u64 = 47;
+const PART_BYTES: usize = 5 << 20;
 const PAUSE: Duration = Duration::from_millis(300);
 /// A call of a healthy cluster succeeds within this time.
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,7 +39,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 type State = Option<u64>;
 
 fn bytes_of(seed: u64) -> Vec<u8> {
-    content::generated(seed, 0, SIZES[seed as usize % SIZES.len()])
+    let first_part = if seed.is_multiple_of(LARGE_SHARE) { PART_BYTES } else { 0 };
+    content::generated(seed, 0, first_part + SIZES[seed as usize % SIZES.len()])
 }
 
 struct Key {
@@ -62,6 +68,7 @@ struct Client {
     body: PathBuf,
     dice: u64,
     keys: Vec<Key>,
+    expiring: Vec<expiry::ExpiringKey>,
     calls: u64,
     failure: Option<anyhow::Error>,
 }
@@ -119,28 +126,32 @@ impl Client {
         Ok(Some(inner.with_context(|| format!("{method} {path} gives no {element}: {text}"))?.to_owned()))
     }
 
-    /// Uploads an object as one part. Returns true after a success.
+    /// Uploads an object in parts. Returns true after a success.
     fn upload(&mut self, path: &str, body: &[u8]) -> anyhow::Result<bool> {
         let Some(id) = self.ask("POST", &format!("{path}?uploads="), "UploadId")? else { return Ok(false) };
-        let upload = &format!("{path}?uploadId={id}");
-        if self.call("PUT", &format!("{path}?partNumber=1&uploadId={id}"), body)?.is_none() {
-            return Ok(false);
+        let mut parts = String::new();
+        for (index, part) in body.chunks(PART_BYTES).chain(body.is_empty().then_some(body)).enumerate() {
+            let number = index + 1;
+            if self.call("PUT", &format!("{path}?partNumber={number}&uploadId={id}"), part)?.is_none() {
+                return Ok(false);
+            }
+            let listing = format!("{path}?part-number-marker={index}&uploadId={id}");
+            let Some(etag) = self.ask("GET", &listing, "ETag")? else { return Ok(false) };
+            parts.extend([format!("<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>")]);
         }
-        let Some(etag) = self.ask("GET", upload, "ETag")? else { return Ok(false) };
-        let part = format!("<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>");
-        Ok(self
-            .call("POST", upload, format!("<CompleteMultipartUpload>{part}</CompleteMultipartUpload>").as_bytes())?
-            .is_some())
+        let document = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
+        Ok(self.call("POST", &format!("{path}?uploadId={id}"), document.as_bytes())?.is_some())
     }
 
     fn step(&mut self) -> anyhow::Result<()> {
         let index = self.roll() as usize % self.keys.len();
         let path = &self.keys[index].path.clone();
         let seed = self.roll();
-        let (state, is_done) = match self.roll() % 10 {
-            0..=2 => (Some(seed), self.call("PUT", path, &bytes_of(seed))?.is_some()),
-            3 => (Some(seed), self.upload(path, &bytes_of(seed))?),
+        let (state, is_done) = match self.roll() % 11 {
+            0..=2 if !seed.is_multiple_of(LARGE_SHARE) => (Some(seed), self.call("PUT", path, &bytes_of(seed))?.is_some()),
+            0..=3 => (Some(seed), self.upload(path, &bytes_of(seed))?),
             4 | 5 => (None, self.call("DELETE", path, &[])?.is_some()),
+            6 => return self.use_cache(),
             _ => return self.read(index).map(|state| self.calls += u64::from(state.is_some())),
         };
         self.calls += u64::from(is_done);
@@ -165,7 +176,7 @@ impl Client {
                 self.keys[index] = self.new_key(index);
             }
         }
-        Ok(())
+        self.await_expiry()
     }
 
     fn new_key(&mut self, index: usize) -> Key {
@@ -209,6 +220,7 @@ impl Gateways {
     pub fn start(options: &crate::Options, cluster: &Cluster, dir: &Path) -> anyhow::Result<Self> {
         let admin = Admin(options.programs.admin.clone());
         admin.run(&["mkdir", "-p", &format!("{ROOT}/bucket")])?;
+        expiry::create_bucket(&admin)?;
         let keys = dir.join("s3-keys");
         let mut flags = vec![format!("--keys={}", keys.display())];
         flags.extend(network::credential().map(|file| format!("--with={}", file.display())));
@@ -232,6 +244,7 @@ impl Gateways {
                 body,
                 dice: mix(mix(options.seed) ^ number),
                 keys: Vec::new(),
+                expiring: Vec::new(),
                 calls: 0,
                 failure: None,
             };
