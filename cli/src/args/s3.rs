@@ -87,8 +87,7 @@ pub struct S3ServeArgs {
     /// Memory for all request and response bodies, at least 48M.
     #[arg(long, value_name = "SIZE", default_value = "128M", value_parser = size::within(1, 48 * size::MIB..=size::MIB * size::MIB))]
     pub budget: u64,
-    /// Delete uploads that receive no part for this long, and empty directories left by interrupted requests. Default
-    /// unit: days.
+    /// Delete uploads that receive no part for this long. Default unit: days.
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = duration::within(DAY, SECOND..=MAX_TRASH_TIME))]
     pub upload_expiry: Duration,
 }
