@@ -214,10 +214,14 @@ fn check(world: &World, path: &Path, request: &Request) -> usize {
         }
     }
     // The user has named this directory, so he answers for what was above it.
-    let named = world.nodes.iter().rposition(|node| node.path == path && node.removal.is_some());
+    let is_reachable = |at: usize| world.above(at).all(|dir| world.nodes[dir].lets_in(request.uid));
+    let is_removal = |at: usize| world.nodes[at].path == path && world.nodes[at].removal.is_some();
+    let named = (0..world.nodes.len()).rfind(|at| is_removal(*at) && is_reachable(*at));
     let mut joined = 0;
     for (at, (file, folder)) in &restored {
-        let is_last = last_deleted.get(at) == Some(file);
+        // `--since` also takes a file that a put has replaced.
+        let last_removed = world.nodes.iter().rposition(|node| node.path == *at && node.removal.is_some());
+        let is_last = last_deleted.get(at) == Some(file) || last_removed == Some(*file);
         // The last file of a path may be one of another user, or in a directory that this one cannot reach.
         assert!(is_last || request.uid != 0 || *at == path, "R116: {at:?} comes back with an earlier content");
         let is_inside = |dir: &usize| world.nodes[*dir].path.starts_with(path);
@@ -231,7 +235,7 @@ fn check(world: &World, path: &Path, request: &Request) -> usize {
         let after = world.readers(ways[*folder].iter().copied());
         assert!(
             after.is_subset(&before),
-            "R116: {at:?} gets the readers {after:?} instead of {before:?} under {leader:?}"
+            "R116: {at:?} gets the readers {after:?} instead of {before:?} under {leader:?}, for {path:?}"
         );
         joined += usize::from(ways[*folder].last() != Some(&world.nodes[*file].parent));
     }

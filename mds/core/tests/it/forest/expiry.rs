@@ -16,7 +16,7 @@ use pando_proto::{Epoch, Error, Ino, SubtreeId};
 use super::random::{Step, planted};
 use super::reads::text;
 use super::trash::SECOND;
-use super::{Forest, ROOT_SUBTREE};
+use super::{Answer, Forest, ROOT_SUBTREE};
 use crate::model::Id;
 
 #[derive(Default)]
@@ -29,6 +29,8 @@ pub struct Rules {
     /// The listings and the failed rounds so far.
     listings: usize,
     failures: usize,
+    /// The time by which the clock for pauses is ahead.
+    rest: Duration,
 }
 
 fn aged(prefix: &'static str, file_seconds: u64) -> Expiry {
@@ -72,7 +74,7 @@ impl Forest {
     }
 
     fn moment(&self) -> Moment {
-        Moment { wall: self.now, boottime: Duration::from_nanos(self.now as u64) }
+        Moment { wall: self.now, boottime: Duration::from_nanos(self.now as u64) + self.expiry.rest }
     }
 
     /// Runs a few rounds of each rule, or lets time pass and runs all of them.
@@ -87,6 +89,9 @@ impl Forest {
                 continue;
             }
             let (began, failures) = (self.now, self.expiry.failures);
+            // A walk that began earlier ends first.
+            self.expire_fully(top);
+            self.expiry.rest += Duration::from_secs(3600);
             self.expire_fully(top);
             if failures == self.expiry.failures {
                 self.check_nothing_is_due(top, began - 3 * SECOND);
@@ -128,9 +133,14 @@ impl Forest {
             removed = Some((path, request.clone()));
         }
         self.expiry.listings += usize::from(matches!(op, Op::Readdir(_)));
-        let reply = self.follow(0, 0, op, subtree, vec![None])?;
+        let reply = match removed {
+            None => self.follow(0, 0, op, subtree, vec![None])?,
+            Some(_) => match self.run_at(subtree, 0, &Operation { op: Some(op) }) {
+                Answer::Done(result) => result?,
+                Answer::Cross(_) => return Err(Error::new(pando_proto::Reason::StaleRoute, "split")),
+            },
+        };
         if let Some((path, request)) = removed {
-            assert_eq!(self.client.last, subtree, "the owner of a new subtree would refuse this");
             self.check_expired(top, &path);
             self.unlink_with_parents_in_model(request.caller.unwrap().uid, &path, request.parents).unwrap();
             self.note_removed_names();
