@@ -1,7 +1,6 @@
 //! Buckets, objects and uploads as directories and files (R149).
 
 mod buckets;
-mod completions;
 mod draft;
 mod empty_trees;
 mod lifecycle;
@@ -10,6 +9,7 @@ mod names;
 mod parts;
 mod reads;
 mod slots;
+mod task_locks;
 mod temporaries;
 #[cfg(test)]
 mod tests;
@@ -31,13 +31,13 @@ use pando_proto::mds::{Attr, FileKind, ReaddirRequest, ReaddirResponse};
 use parking_lot::Mutex;
 
 pub(crate) use self::buckets::Buckets;
-use self::completions::Completions;
 pub(crate) use self::draft::{Draft, WRITE_PIECE_BYTES};
 pub(crate) use self::listing::{Listed, Query};
 pub(crate) use self::names::{BUCKET_NAME_RULE, Key, is_bucket_name};
 pub(crate) use self::parts::{MAX_PARTS, Part, changed_part};
 pub(crate) use self::reads::{Content, Object};
 pub(crate) use self::slots::SharedFile;
+use self::task_locks::{TaskLock, TaskLocks};
 pub(crate) use self::temporaries::Sightings;
 pub(crate) use self::uploads::Upload;
 use crate::error::{Code, Error, Result, if_present};
@@ -56,7 +56,7 @@ pub(crate) struct Store {
     pub root: Arc<Path>,
     pub memory: Memory,
     pub sightings: Sightings,
-    completions: Completions,
+    locks: TaskLocks,
     hashes: Hashes,
 }
 
@@ -67,7 +67,7 @@ const MAX_HASHES: NonZeroUsize = NonZeroUsize::new(1 << 16).unwrap();
 impl Store {
     pub fn new(root: &Path, memory: Memory) -> Self {
         let hashes = Arc::new(Mutex::new(LruCache::sparse(MAX_HASHES)));
-        Self { root: root.into(), memory, sightings: Sightings::default(), completions: Completions::default(), hashes }
+        Self { root: root.into(), memory, sightings: Sightings::default(), locks: TaskLocks::default(), hashes }
     }
 
     pub fn buckets_of(&self, client: &Client) -> Result<Buckets> {
@@ -121,6 +121,11 @@ impl Bucket {
     /// Returns the MD5 of a file, if the gateway has read this content before.
     pub fn known_hash(&self, file: &Attr) -> Option<Digest> {
         self.store.hashes.lock().get(&(file.tag().bits(), file.ctime)).copied()
+    }
+
+    /// Returns the lock for long work on a key, for which a repeated request waits.
+    pub fn lock_of(&self, key: &str) -> Arc<TaskLock> {
+        self.store.locks.lock_of(self.path(key))
     }
 
     pub fn note_hash(&self, file: &Attr, md5: Digest) {

@@ -61,6 +61,15 @@ def test_an_object_has_the_last_bytes_of_exactly_the_listed_parts(bucket, seed):
     assert (bucket.get("d/f"), os.listdir(bucket.dir)) == (data, ["d"])
 
 
+@pytest.mark.parametrize("sizes", [{1: 15, 2: 5, 3: 5, 4: 5, 5: 1}, {1: 5, 12: 5, 13: 1}])
+def test_uneven_parts_need_their_space_twice_at_most(cluster, bucket, sizes):
+    cluster.pando("quota", "set", bucket.path, f"--bytes={2 * sum(sizes.values()) + 3}M")
+    upload = Upload(bucket)
+    for number, size in sizes.items():
+        upload.send(number, size * MIB)
+    assert upload.complete() == bucket.get("d/f")
+
+
 def test_a_part_with_a_wrong_hash_leaves_its_slot_to_the_next_attempt(bucket):
     upload = Upload(bucket)
     upload.send(1)

@@ -27,10 +27,11 @@ def test_a_small_file_from_a_mount_has_the_hash_of_its_present_content(bucket, s
         assert bucket.head_object(Key="f")["Metadata"] == hashes
 
 
-def test_rclone_with_checksums_sees_a_change_of_the_same_size(gateway, bucket, tmp_path):
+@pytest.mark.parametrize("padding", [0, 5 * MIB])
+def test_rclone_with_checksums_sees_a_change_of_the_same_size(gateway, bucket, tmp_path, padding):
     keys = f"access_key_id='{gateway.key['access_key']}',secret_access_key='{gateway.key['secret_key']}'"
     remote = f":s3,provider=Other,{keys},endpoint='{gateway.url}':{bucket.name}"
-    for version in ["1.0.0", "1.0.1"]:
+    for version in [" " * padding + it for it in ["1.0.0", "1.0.1"]]:
         (bucket.dir / "VERSION").write_text(version)
         run("rclone", "--config=", "sync", "--checksum", remote, tmp_path)
         assert (tmp_path / "VERSION").read_text() == version

@@ -116,7 +116,11 @@ async fn change(session: &Session, client: &Client, dir: &Path, limits: ExpiryLi
     }
     let Some(rule) = &state.expiry else { return output::line(format!("{} has no expiry rule.", text_of(dir))) };
     warn_of_obstacle(dir, &state);
-    output::line(format!("Files in {} expire: {}.", text_of(dir), describe(rule)))
+    output::line(format!("Files in {} expire: {}.", text_of(dir), describe(rule)))?;
+    if rule.uid != uid_of(client) {
+        output::line(format!("The rule still acts as the user {}. Give both limits to take it over.", rule.uid))?;
+    }
+    Ok(())
 }
 
 fn list(session: &Session, rules: &[(PathBuf, GetExpiryResponse)]) -> Result<(), Failure> {

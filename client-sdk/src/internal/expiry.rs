@@ -67,7 +67,7 @@ pub async fn preview(
         files.extend(walk.take(&client.map(), results)?);
         walk.take_damage().map_or(Ok(()), Err)?;
     }
-    let usage = state.usage.filter(|usage| usage.is_complete);
+    let usage = state.usage.filter(|usage| usage.is_complete && state.spared_subtrees.is_empty());
     let counted_bytes = usage.map(|usage| usage.bytes.saturating_add(usage.shared_bytes));
     let map = client.map();
     let has_passed = |due_at| map.history.times.has_passed(due_at, state.now);

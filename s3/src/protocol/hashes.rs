@@ -44,6 +44,9 @@ async fn hash_of(bucket: &Bucket, key: Key<'_>, file: &Attr) -> Result<Option<Di
 
 /// Gives the object of a key its hash, and all headers that were stored with the same content.
 pub(super) async fn add_hash(bucket: &Bucket, key: Key<'_>, mut object: Object) -> Result<Object> {
+    if object.attr.size > MAX_HASHED_BYTES {
+        return add_large_hash(bucket, key, object).await;
+    }
     for _ in 0..MAX_ATTEMPTS {
         if object.attr.digest.is_some() {
             return Ok(object);
@@ -54,6 +57,23 @@ pub(super) async fn add_hash(bucket: &Bucket, key: Key<'_>, mut object: Object) 
         }
     }
     Err(Error::changing())
+}
+
+/// Reads in a task that outlives the request, so a client that loses patience gets the hash with a later attempt. A file that
+/// changes meanwhile, such as a growing log, gets none.
+async fn add_large_hash(bucket: &Bucket, key: Key<'_>, object: Object) -> Result<Object> {
+    let (own_bucket, own_key, file) = (bucket.clone(), key.as_str().to_owned(), object.attr);
+    let task = pando_rpc::spawn(async move {
+        let lock = own_bucket.lock_of(&own_key);
+        let _turn = lock.lock().await;
+        hash_of(&own_bucket, Key::to_read(&own_key)?, &file).await
+    });
+    let failure = match task.await.unwrap_or_else(|_| Err(Error::changing())) {
+        Ok(Some(digest)) => return Ok(with_hash(object, digest)),
+        other => other.err().unwrap_or_else(Error::changing),
+    };
+    let present = bucket.find(key).await?;
+    if present.attr.tag() == file.tag() { Err(failure) } else { Ok(present) }
 }
 
 fn with_hash(mut object: Object, digest: Digest) -> Object {

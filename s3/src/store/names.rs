@@ -72,6 +72,10 @@ impl<'a> Key<'a> {
         self.0.ends_with('/')
     }
 
+    pub fn as_str(self) -> &'a str {
+        self.0
+    }
+
     /// Returns the directories above the key, from its parent up. The bucket is not among them.
     pub(super) fn parents(self) -> Vec<&'a str> {
         self.0.trim_end_matches('/').rmatch_indices('/').map(|(at, _)| &self.0[..at]).collect()

@@ -26,9 +26,10 @@ const RECORD_HEADERS: [&str; 3] = ["slot-file", "slot-offset", "slot-length"];
 /// An upload whose first part is shorter has no other one.
 const MIN_SLOT_BYTES: u64 = 5 << 20;
 /// A quota counts the gap before a slot, so a slot lies at most so many behind the end of the shared file.
-const MAX_GAP_SLOTS: u64 = 32;
-/// Clients send their first parts at the same time. Each of these looks so often for the file that part 1 creates.
-const FIRST_PART_LOOKS: u32 = 20;
+const MAX_GAP_SLOTS: u64 = 8;
+/// Clients send so many parts at the same time. Each of these looks so often for those before it.
+const PARALLEL_PARTS: u32 = 64;
+const LOOKS: u32 = 20;
 /// So often a completion waits for the rank to note the close of the last writer.
 const MOVE_ATTEMPTS: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(5);
@@ -63,6 +64,12 @@ impl SharedFile {
     pub fn slot_for(&self, number: u32, length: u64) -> Option<Slot> {
         let offset = self.slot_bytes.checked_mul(u64::from(number) - 1)?;
         (length <= self.slot_bytes).then_some(Slot { file: self.attr.ino, offset, length })
+    }
+
+    /// Returns the slot for a part that arrives, unless that would leave a wide gap, or one that no part will fill.
+    fn near_slot_for(&self, number: u32, length: u64) -> Option<Slot> {
+        let gap = if length == self.slot_bytes { self.slot_bytes.saturating_mul(MAX_GAP_SLOTS) } else { 0 };
+        self.slot_for(number, length).filter(|slot| slot.offset <= self.attr.size.saturating_add(gap))
     }
 
     /// Returns true if these parts, each with its number and length, fill the slots from the first one on without a gap.
@@ -161,9 +168,9 @@ impl Upload {
                 return Ok(Some(SharedFile { attr: *made.as_proto(), slot_bytes: length }));
             }
         }
-        let looks = if (2..=MAX_GAP_SLOTS).contains(&number.into()) { FIRST_PART_LOOKS } else { 0 };
-        for _ in 0..looks {
-            if let found @ Some(_) = self.shared_file().await? {
+        for _ in 0..if (2..=PARALLEL_PARTS).contains(&number) { LOOKS } else { 0 } {
+            let found = self.shared_file().await?;
+            if found.is_some_and(|it| it.near_slot_for(number, length).is_some() || length > it.slot_bytes) {
                 return Ok(found);
             }
             sleep(PAUSE).await;
@@ -173,10 +180,9 @@ impl Upload {
 
     /// Claims the slot for a part that arrives, unless it lies far ahead.
     pub(super) async fn claim_near(&self, shared: &SharedFile, number: u32, length: u64) -> Result<Option<SlotDraft>> {
-        let farthest = shared.attr.size.saturating_add(shared.slot_bytes.saturating_mul(MAX_GAP_SLOTS));
-        match shared.slot_for(number, length) {
-            Some(slot) if slot.offset <= farthest => self.claim(number, slot).await,
-            _ => Ok(None),
+        match shared.near_slot_for(number, length) {
+            Some(slot) => self.claim(number, slot).await,
+            None => Ok(None),
         }
     }
 

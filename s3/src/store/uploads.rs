@@ -16,8 +16,8 @@ use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{Attr, DirEntry, FileKind, GetXattrRequest, ReaddirRequest, SetAttrRequest};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-use super::completions::CompletionLock;
 use super::slots::{ENDED_FILE, SHARED_FILE};
+use super::task_locks::TaskLock;
 use super::{Bucket, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query, moment_before, next_after, now, wrong_answer};
 use crate::error::{Code, Error, Result, if_present};
 use crate::headers::{Headers, XATTR};
@@ -312,8 +312,8 @@ impl Bucket {
 }
 
 impl Upload {
-    pub fn completion_lock(&self) -> Arc<CompletionLock> {
-        self.bucket.store.completions.lock_of(self.bucket.path(&self.dir))
+    pub fn completion_lock(&self) -> Arc<TaskLock> {
+        self.bucket.lock_of(&self.dir)
     }
 
     pub async fn remove(&self) -> Result<()> {

@@ -148,7 +148,9 @@ impl Client {
         let path = &self.keys[index].path.clone();
         let seed = self.roll();
         let (state, is_done) = match self.roll() % 11 {
-            0..=2 if !seed.is_multiple_of(LARGE_SHARE) => (Some(seed), self.call("PUT", path, &bytes_of(seed))?.is_some()),
+            0..=2 if !seed.is_multiple_of(LARGE_SHARE) => {
+                (Some(seed), self.call("PUT", path, &bytes_of(seed))?.is_some())
+            }
             0..=3 => (Some(seed), self.upload(path, &bytes_of(seed))?),
             4 | 5 => (None, self.call("DELETE", path, &[])?.is_some()),
             6 => return self.use_cache(),

@@ -152,6 +152,9 @@ pub struct ExpiryConfig {
     #[serde(default)]
     max_bytes: u64,
     as_user: PosixUser,
+    /// The rule acts only while this user of the cluster may write there.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    author: String,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -172,7 +175,12 @@ impl From<&Expiry> for ExpiryConfig {
             AgeConfig { id, prefix, file_seconds, upload_seconds, is_disabled }
         };
         let as_user = PosixUser { uid: rule.uid, gid: rule.gid, groups: rule.groups.clone() };
-        Self { ages: rule.ages.iter().map(of_age).collect(), max_bytes: rule.max_bytes, as_user }
+        Self {
+            ages: rule.ages.iter().map(of_age).collect(),
+            max_bytes: rule.max_bytes,
+            as_user,
+            author: rule.author.clone(),
+        }
     }
 }
 
@@ -187,6 +195,7 @@ impl ExpiryConfig {
         SetExpiryRequest {
             ages: Some(AgeRules { list: self.ages.iter().map(of_age).collect() }),
             max_bytes: Some(self.max_bytes),
+            author: self.author.clone(),
             remover: Some(Caller { uid, gid, groups: self.as_user.groups.clone(), ..Caller::default() }),
             ..SetExpiryRequest::default()
         }

@@ -1,7 +1,7 @@
 //! `pando trash restore`: the plan, the copy, and the report of what was left out.
 
 use std::cmp::Reverse;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use pando_client::{Client, Errno, PlannedEntry, RestoreChoice, RestoreOptions, RestorePlan, Restored};
 
@@ -26,7 +26,7 @@ pub async fn run(session: &Session, client: &Client, args: RestoreArgs) -> Resul
     if args.dry_run {
         print_plan(session, &plan)?;
         print_counts(session, &path, &plan.expected(), true)?;
-        return if session.json { Ok(()) } else { print_commands(&Vec::from_iter(plan.entries())) };
+        return if session.json { Ok(()) } else { print_commands(&Vec::from_iter(plan.entries()), &args.path, &path) };
     }
     let mut notable: Vec<PlannedEntry> = plan.entries().filter(|it| it.choice != RestoreChoice::Restored).collect();
     notable.sort_by_key(|entry| entry.removed_at);
@@ -45,7 +45,7 @@ pub async fn run(session: &Session, client: &Client, args: RestoreArgs) -> Resul
         output::line(names_of(notable.iter().rev(), RestoreChoice::Separate))?;
     }
     if !session.json {
-        print_commands(&notable)?;
+        print_commands(&notable, &args.path, &path)?;
     }
     print_warnings(&restored, &notable);
     Ok(())
@@ -88,8 +88,9 @@ fn names_of<'a>(entries: impl Iterator<Item = &'a PlannedEntry>, choice: Restore
     lines.join("\n")
 }
 
-/// Prints the command that restores each directory which has other permissions than a later one with its path.
-fn print_commands(entries: &[PlannedEntry]) -> Result<(), Failure> {
+/// Prints the command that restores each directory which has other permissions than a later one with its path. The copy
+/// goes beside that one, so that the same directories are above it.
+fn print_commands(entries: &[PlannedEntry], restored: &Path, destination: &Path) -> Result<(), Failure> {
     let mut dirs = Vec::from_iter(entries.iter().filter(|entry| entry.choice == RestoreChoice::OtherPermissions));
     if dirs.is_empty() {
         return Ok(());
@@ -100,7 +101,11 @@ fn print_commands(entries: &[PlannedEntry]) -> Result<(), Failure> {
         dirs.len()
     ))?;
     for PlannedEntry { path, ino, .. } in dirs {
-        let [old, new] = [String::new(), format!(".{ino}")].map(|end| quoted(&(text_of(path) + &end)));
+        let place: PathBuf = match path.strip_prefix(Path::new("/").join(restored)) {
+            Ok(below) => destination.join(below).components().collect(),
+            Err(_) => path.clone(),
+        };
+        let [old, new] = [text_of(path), format!("{}.{ino}", text_of(&place))].map(|word| quoted(&word));
         output::line(format!("  pando trash restore {old} --ino {ino} --to {new}"))?;
     }
     Ok(())

@@ -4,7 +4,6 @@
 //! these, and the rank refuses to remove one that has changed. So the queues stay right until they run out, and only then
 //! does the next walk follow. The state is in memory alone: another owner of the job begins with a walk.
 
-use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +13,11 @@ use pando_cluster_map::{ClusterMap, expiry};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{
-    ExpiredFile, Expiry, GetExpiryRequest, GetExpiryResponse, RemovalManner, Remover, Target, UnlinkRequest,
+    ExpiredFile, Expiry, GetExpiryRequest, GetExpiryResponse, RemovalManner, Remover, Target, UnlinkRequest, Usage,
 };
 use pando_proto::{Epoch, Errno, Error, Ino, Reason, SubtreeId};
 
+use super::gauge::{Gauge, lag_of};
 use super::queue::{Order, Queue};
 use super::{Candidate, Results, Round, Walk};
 use crate::Pacer;
@@ -33,8 +33,6 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 const LOOK_INTERVAL_PER_RULE: Duration = Duration::from_millis(5);
 /// The pause after a failure, and after a look that has found the tree unchanged.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A removal in a subtree below has reached the size of the directory after this time (R96).
-const USAGE_LAG: Duration = Duration::from_secs(10);
 /// The name of the remover in a trash.
 const PROGRAM: &[u8] = b"expiry";
 
@@ -43,10 +41,10 @@ const PROGRAM: &[u8] = b"expiry";
 enum Sent {
     #[default]
     Nothing,
-    /// The size of the directory.
-    Look,
-    /// That size, and the change marks of all subtrees in it.
-    LookBeforeWalk,
+    /// The sizes of the directory, and of so many spared subtrees.
+    Look(usize),
+    /// These sizes, and then the change marks of the other subtrees.
+    LookBeforeWalk(usize),
     Listings,
     Removals(Vec<Rc<Candidate>>),
 }
@@ -77,8 +75,7 @@ pub struct Expirer {
     listed: Listed,
     /// The bytes above the limit at the last look, if no removal has followed.
     excess: u64,
-    /// The bytes that were removed in subtrees below within [`USAGE_LAG`], with their times.
-    freed_below: VecDeque<(Duration, u64)>,
+    gauge: Gauge,
     /// The earliest times for the next round, look and walk.
     next_round_at: Duration,
     next_look_at: Duration,
@@ -123,7 +120,7 @@ impl Expirer {
             walk: None,
             listed: Listed::default(),
             excess: 0,
-            freed_below: VecDeque::new(),
+            gauge: Gauge::default(),
             next_round_at: Duration::ZERO,
             next_look_at: Duration::ZERO,
             next_walk_at: Duration::ZERO,
@@ -169,16 +166,20 @@ impl Expirer {
             let target = Target { base: map.subtrees.get(&subtree)?.root.0, path: Bytes::new() };
             Some((subtree, Op::GetExpiry(GetExpiryRequest { caller: None, target: Some(target) })))
         };
-        if (may_lack_due_file || self.excess > 0) && now.boottime >= self.next_walk_at {
-            self.sent = Sent::LookBeforeWalk;
-            let below = map.with_descendants([self.top]).into_iter().filter(|id| *id != self.top);
-            return [self.top].into_iter().chain(below).filter_map(look).collect();
+        let walks = (may_lack_due_file || self.excess > 0) && now.boottime >= self.next_walk_at;
+        if !walks && (self.rule.max_bytes == 0 || now.boottime < self.next_look_at) {
+            return Round::new();
         }
-        if self.rule.max_bytes > 0 && now.boottime >= self.next_look_at {
-            self.sent = Sent::Look;
-            return look(self.top).into_iter().collect();
+        let spared = expiry::spared_below(map, self.top);
+        let is_entered = |id: &SubtreeId| map.with_ancestors(*id).all(|above| !spared.contains(&above));
+        let is_topmost = |id: &&SubtreeId| map.with_ancestors(**id).nth(1).is_some_and(|parent| is_entered(&parent));
+        let mut subtrees = Vec::from_iter([self.top].into_iter().chain(spared.iter().filter(is_topmost).copied()));
+        self.sent = if walks { Sent::LookBeforeWalk } else { Sent::Look }(subtrees.len() - 1);
+        if walks {
+            subtrees
+                .extend(map.with_descendants([self.top]).into_iter().filter(|id| *id != self.top && is_entered(id)));
         }
-        Round::new()
+        subtrees.into_iter().filter_map(look).collect()
     }
 
     /// Takes the files that are due from the queues, or else the oldest ones that make up the excess.
@@ -205,11 +206,12 @@ impl Expirer {
     }
 
     fn removal_of(&self, file: &Candidate) -> (SubtreeId, Op) {
-        let Candidate { ino, version, path_time, base, .. } = *file;
+        let Candidate { ino, version, nlink, path_time, base, .. } = *file;
         let target = base.target(&file.path);
         let expired = ExpiredFile {
             ino,
             version,
+            nlink,
             path_time,
             subtree: base.subtree.0,
             route: base.route,
@@ -235,10 +237,10 @@ impl Expirer {
     pub fn take(&mut self, map: &ClusterMap, now: Moment, results: Results) -> Result<(), Error> {
         let outcome = match std::mem::take(&mut self.sent) {
             Sent::Nothing => Ok(()),
-            Sent::Look => self.take_looks(map, now.boottime, results).map(drop),
-            Sent::LookBeforeWalk => {
-                self.take_looks(map, now.boottime, results).map(|looks| self.begin_walk(map, now.boottime, &looks))
-            }
+            Sent::Look(spared) => self.take_looks(map, now.boottime, spared, results).map(drop),
+            Sent::LookBeforeWalk(spared) => self
+                .take_looks(map, now.boottime, spared, results)
+                .map(|looks| self.begin_walk(map, now.boottime, &looks)),
             Sent::Listings => self.take_listings(map, now, results),
             Sent::Removals(files) => self.take_removals(now.boottime, files, results),
         };
@@ -253,11 +255,12 @@ impl Expirer {
         outcome
     }
 
-    /// Notes the size of the directory. Returns the answers, the first of which is that of the top.
+    /// Notes the bytes that the rule covers. Returns the answers of the subtrees that it enters.
     fn take_looks(
         &mut self,
         map: &ClusterMap,
         now: Duration,
+        spared: usize,
         results: Results,
     ) -> Result<Vec<GetExpiryResponse>, Error> {
         self.excess = 0;
@@ -267,16 +270,16 @@ impl Expirer {
             Ok(_) => Err(Error::new(Reason::Unavailable, "a rank has sent the result of another operation")),
             Err(Error { message, .. }) => Err(Error::new(Reason::Unavailable, message)),
         };
-        let looks = results.into_iter().map(look_in).collect::<Result<Vec<_>, _>>()?;
-        self.freed_below.retain(|(freed_at, _)| now < *freed_at + USAGE_LAG);
-        if let Some(usage) = looks.first().and_then(|look| look.usage)
-            && self.rule.max_bytes > 0
-        {
-            // These bytes may be subtracted twice for a while. That only delays further removals.
-            let allowed =
-                self.freed_below.iter().fold(self.rule.max_bytes, |sum, (_, bytes)| sum.saturating_add(*bytes));
-            self.excess = usage.bytes.saturating_add(usage.shared_bytes).saturating_sub(allowed);
+        let mut looks = results.into_iter().map(look_in).collect::<Result<Vec<_>, _>>()?;
+        if self.rule.max_bytes > 0 {
+            let bytes_in = |usage: Usage| usage.bytes.saturating_add(usage.shared_bytes);
+            let without = |size: u64, look: &GetExpiryResponse| {
+                size.saturating_sub(look.usage.filter(|usage| usage.is_complete).map_or(u64::MAX, bytes_in))
+            };
+            let size = looks[1..=spared].iter().fold(looks[0].usage.map_or(0, bytes_in), without);
+            self.excess = self.gauge.note_size(now, size, lag_of(map, self.top)).saturating_sub(self.rule.max_bytes);
         }
+        looks.drain(1..=spared);
         Ok(looks)
     }
 
@@ -297,6 +300,10 @@ impl Expirer {
     }
 
     fn take_listings(&mut self, map: &ClusterMap, now: Moment, results: Results) -> Result<(), Error> {
+        // The files of this round may lie in a subtree that is gone again when the shape is compared.
+        if self.listed.shape != self.shape(map) {
+            self.listed.shape.clear();
+        }
         let Some((walk, began)) = &mut self.walk else { return Ok(()) };
         for file in walk.take(map, results)? {
             self.listed.add(&self.rule, Rc::new(file));
@@ -336,7 +343,7 @@ impl Expirer {
             }
         }
         if freed_below > 0 && self.rule.max_bytes > 0 {
-            self.freed_below.push_back((now, freed_below));
+            self.gauge.note_freed_below(now, freed_below);
         }
         failure.map_or(Ok(()), Err)
     }

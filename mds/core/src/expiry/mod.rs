@@ -5,10 +5,12 @@
 //! | `owner` | the answers and checks of a subtree's owner, which follow from the map |
 //! | `walk` | [`Walk`]: the listings that find the files of a rule |
 //! | `queue` | the first files in one order, in limited memory |
+//! | `gauge` | the bytes above the limit, from totals that lag |
 //! | `expirer` | [`Expirer`]: the times of walks, and the removals |
 //! | `preview` | the files that a rule would remove now |
 
 mod expirer;
+mod gauge;
 mod owner;
 mod preview;
 mod queue;

@@ -38,12 +38,18 @@ pub fn new_rule(
         return Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned()));
     }
     let present = present.cloned().unwrap_or_default();
+    let caller = request.caller.clone().unwrap_or_default();
+    // With the permissions of root, the part that stays would remove more than before.
+    let keeps_part =
+        request.ages.is_none() && !present.ages.is_empty() || request.max_bytes.is_none() && present.max_bytes > 0;
+    let usual_remover = if keeps_part && caller.uid == 0 { present.caller() } else { caller };
+    let author = if author.is_empty() { request.author.clone() } else { author };
     let ages = request.ages.as_ref().map_or(present.ages, |ages| ages.list.clone());
     let max_bytes = request.max_bytes.unwrap_or(present.max_bytes);
     if ages.is_empty() && max_bytes == 0 {
         return Ok(None);
     }
-    let remover = request.remover.clone().or_else(|| request.caller.clone()).unwrap_or_default();
+    let remover = request.remover.clone().unwrap_or(usual_remover);
     let rule = Expiry { ages, max_bytes, uid: remover.uid, gid: remover.gid, groups: remover.groups, author };
     expiry::check(&rule).map_err(|text| Error::explained(Errno::EINVAL, text))?;
     Ok(Some(rule))

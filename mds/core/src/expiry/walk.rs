@@ -53,6 +53,7 @@ pub struct Candidate {
     pub due_at: Option<i64>,
     pub(super) ino: u64,
     pub(super) version: u64,
+    pub(super) nlink: u32,
     pub(super) changed_at: i64,
     pub(super) path_time: i64,
     pub(super) base: Base,
@@ -189,7 +190,7 @@ impl Walk {
         if age.is_none() && self.rule.max_bytes == 0 {
             return None;
         }
-        let (Some(attr @ Attr { ino, version, size, .. }), false) = (entry.attr, entry.is_protected) else {
+        let (Some(attr @ Attr { ino, version, nlink, size, .. }), false) = (entry.attr, entry.is_protected) else {
             self.kept.files += 1;
             self.kept.bytes = self.kept.bytes.saturating_add(entry.attr.map_or(0, |attr| attr.size));
             return None;
@@ -197,7 +198,7 @@ impl Walk {
         let changed_at = attr.changed_at();
         let arrived_at = changed_at.max(path_time);
         let due_at = age.map(|age| arrived_at.saturating_add(age.as_nanos() as i64).saturating_add(MAX_LAG_NANOS));
-        Some(Candidate { path, size, arrived_at, due_at, ino, version, changed_at, path_time, base: dir.base })
+        Some(Candidate { path, size, arrived_at, due_at, ino, version, nlink, changed_at, path_time, base: dir.base })
     }
 }
 

@@ -45,7 +45,9 @@ pub(super) fn check_unchanged(
     (ino, inode): (Ino, &Inode),
     home: Option<SubtreeId>,
 ) -> OpResult<()> {
-    let is_same = (ino.0, inode.version) == (expired.ino, expired.version) && home.is_none();
+    // Each removal of another name has raised the version by one.
+    let lost_names = u64::from(expired.nlink.saturating_sub(inode.nlink));
+    let is_same = (ino.0, inode.version) == (expired.ino, expired.version.saturating_add(lost_names)) && home.is_none();
     // A directory that has left and returned has given its files a new arrival.
     if is_same && view.ns.last_run.path_time <= expired.path_time && !may_be_written(view, ino, inode) {
         return Ok(());

@@ -122,11 +122,11 @@ impl<'a> Join<'a> {
         self.facts(one).zip(self.facts(other)).is_none_or(|(one, other)| one.has_same_permissions(other))
     }
 
-    /// Returns a directory above an earlier version of the top that has kept users out, and that the restore does not replace
+    /// Returns the highest directory above an earlier version of the top that has kept users out, and that the restore does not replace
     /// by an equal one.
     fn lost_protection(&mut self, version: DirId, leader: DirId) -> Option<DirId> {
         let history = self.history;
-        let mut own_parents = history.above(version).zip(history.above(leader)).take_while(|(own, other)| own != other);
+        let own_parents = history.above(version).zip(history.above(leader)).take_while(|(own, other)| own != other);
         let is_lost = |(own, of_leader): &(DirId, DirId)| {
             let attr = history[*own].entry().map(|entry| entry.attr).or_else(|| Some(self.facts(*own)?.attr));
             // A restore uses a living parent, and copies a removed one only without that.
@@ -134,7 +134,7 @@ impl<'a> Join<'a> {
             let is_replaced = !self.request.is_elsewhere && (successor == *own || self.are_equal(*own, successor));
             !is_replaced && attr.is_some_and(|attr| !is_public(&attr))
         };
-        own_parents.find(is_lost).map(|(own, _)| own)
+        own_parents.filter(is_lost).last().map(|(own, _)| own)
     }
 
     fn leave_out(&mut self, dir: DirId, entry: Entry, why: Omission) {
@@ -193,7 +193,8 @@ impl<'a> Join<'a> {
         let copied = if is_in_place { None } else { living };
         let copied = copied.map(|dir| (dir, self.facts(dir).map(|it| it.attr).unwrap_or_default()));
         let models = copied.into_iter().chain(joined.iter().map(|(dir, entry)| (*dir, entry.attr)));
-        let model = models.min_by_key(|(_, attr)| attr.digest == Some(Digest::IMPLICIT));
+        let model =
+            if parent.is_some() { models.min_by_key(|(_, it)| it.digest == Some(Digest::IMPLICIT)) } else { None };
         let (model, mut attr) = model.unwrap_or((leader, Attr::default()));
         for (dir, entry) in &joined {
             let mtime = self.selection.get(dir).and_then(|chosen| chosen.mtime).unwrap_or(entry.attr.mtime);

@@ -192,6 +192,7 @@ impl World {
 /// Checks the plan for a path. Returns the number of files that have come back through a joined directory.
 fn check(world: &World, path: &Path, request: &Request) -> usize {
     let Some((plan, history)) = world.plan(path, request.clone()) else { return 0 };
+    assert!(request.is_elsewhere || history[plan.folders[0].model].removal.is_none(), "the restore has no place");
     let last_deleted = world.last_deleted(path);
     // The directories that each folder will have above its files, and whether the restore is refused for a taken name.
     let mut ways: Vec<Vec<usize>> = Vec::new();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::{Command, NoteTime};
-use pando_mds_core::expiry::{Expirer, check_place, complete_answer};
+use pando_mds_core::expiry::{Expirer, check_place, complete_answer, new_rule};
 use pando_mds_core::sweep::Moment;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
@@ -24,6 +24,8 @@ pub struct Rules {
     expirers: BTreeMap<SubtreeId, Expirer>,
     /// For each rule: the files by their paths from its directory, each with a time before its arrival there.
     arrivals: BTreeMap<SubtreeId, BTreeMap<(String, Id), i64>>,
+    /// For each inode: its links, its ctime, and its last change other than the loss of a name.
+    changes: BTreeMap<Id, (u32, i64, i64)>,
     /// The start of the last step.
     noted_at: i64,
     /// The listings and the failed rounds so far.
@@ -69,6 +71,13 @@ impl Forest {
             };
             let files = self.model.paths_below(self.map[&top].id).into_iter().map(with_time).collect();
             self.expiry.arrivals.insert(top, files);
+        }
+        for (id, node) in &self.model.nodes {
+            let (nlink, ctime, changed_at) = self.expiry.changes.get(id).copied().unwrap_or_default();
+            let is_unchanged = node.nlink < nlink || node.ctime == ctime;
+            self.expiry
+                .changes
+                .insert(*id, (node.nlink, node.ctime, if is_unchanged { changed_at } else { node.ctime }));
         }
         self.expiry.noted_at = self.now;
     }
@@ -130,7 +139,10 @@ impl Forest {
             let below = text(&request.target.as_ref().unwrap().path);
             let path = if base.is_empty() { below } else { format!("{base}/{below}") };
             self.note_numbers_on(&path);
-            removed = Some((path, request.clone()));
+            // The request begins at the root of the subtree, whatever lies above it.
+            let uid = request.caller.as_ref().unwrap().uid;
+            let remover = if self.model.find(uid, &base, false).is_ok() { uid } else { 0 };
+            removed = Some((path, (remover, uid), request.parents));
         }
         self.expiry.listings += usize::from(matches!(op, Op::Readdir(_)));
         let reply = match removed {
@@ -140,9 +152,9 @@ impl Forest {
                 Answer::Cross(_) => return Err(Error::new(pando_proto::Reason::StaleRoute, "split")),
             },
         };
-        if let Some((path, request)) = removed {
+        if let Some((path, users, parents)) = removed {
             self.check_expired(top, &path);
-            self.unlink_with_parents_in_model(request.caller.unwrap().uid, &path, request.parents).unwrap();
+            self.unlink_with_parents_in_model(users, &path, parents).unwrap();
             self.note_removed_names();
             self.note_renamed_clones();
         }
@@ -175,7 +187,7 @@ impl Forest {
         let base = self.path_of_id(self.map[&top].id).unwrap();
         let below = path[base.len()..].trim_start_matches('/');
         let arrival = self.expiry.arrivals.get(&top).map_or(0, |known| known[&(below.to_owned(), id)]);
-        let since = self.model.node(id).ctime.max(arrival);
+        let since = self.expiry.changes[&id].2.max(arrival);
         let is_due = rule.file_age(below.as_bytes()).is_some_and(|age| since + age.as_nanos() as i64 <= self.now);
         assert!(is_due || rule.max_bytes > 0, "R164: {path} has gone early");
     }
@@ -241,8 +253,44 @@ fn r164_a_removal_in_a_subtree_below_counts_before_the_totals_have_it() {
         forest.write_plain(path, 10);
     }
     forest.set_expiry(ROOT_SUBTREE, Some(Expiry { max_bytes: 20, ..Default::default() }));
-    forest.expire_after(1);
+    (0..4).for_each(|_| forest.expire_after(3));
     assert_eq!(forest.files(), ["3", "a/2"]);
+}
+
+#[test]
+fn r164_a_subtree_with_its_own_rule_does_not_count_for_the_size() {
+    let mut forest = planted(64 << 20);
+    forest.split("a", true);
+    for (path, length) in [("a/1", 100), ("2", 10), ("3", 10)] {
+        forest.write_plain(path, length);
+    }
+    forest.set_expiry(forest.subtree_of(forest.model.find(0, "a", false).unwrap()), Some(aged("", 1000)));
+    forest.set_expiry(ROOT_SUBTREE, Some(Expiry { max_bytes: 10, ..Default::default() }));
+    (0..4).for_each(|_| forest.expire_after(3));
+    assert_eq!(forest.files(), ["3", "a/1"]);
+}
+
+#[test]
+fn r164_all_names_of_a_file_go_before_a_younger_one() {
+    let mut forest = planted(64 << 20);
+    forest.write_plain("old", 10);
+    let link = |it: &mut Forest| it.model.link(it.now, 0, "old", "old2");
+    forest.check(Step::default(), crate::rig::link("old", "old2"), link);
+    forest.write_plain("new", 10);
+    forest.set_expiry(ROOT_SUBTREE, Some(Expiry { max_bytes: 10, ..Default::default() }));
+    forest.expire_after(1);
+    assert_eq!(forest.files(), ["new"]);
+}
+
+#[test]
+fn r164_root_leaves_a_rule_to_its_user_while_a_part_of_it_stays() {
+    let map = planted(64 << 20).cluster;
+    let present = Expiry { uid: 7, ..aged("", 1) };
+    for (uid, ages, remover) in [(0, None, 7), (8, None, 8), (0, Some(AgeRules::default()), 0)] {
+        let request =
+            SetExpiryRequest { caller: crate::random::caller(uid), ages, max_bytes: Some(1), ..Default::default() };
+        assert_eq!(new_rule(&map, Some(&present), &request, String::new()).unwrap().unwrap().uid, remover);
+    }
 }
 
 #[test]

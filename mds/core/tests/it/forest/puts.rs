@@ -121,14 +121,21 @@ impl Forest {
         let parents = [9, 9, 1][step.b % 3];
         let request = UnlinkRequest { caller: caller(step.uid), target: at(path), parents, ..Default::default() };
         self.note_numbers_on(path);
-        self.check(step, Op::Unlink(request), |forest| forest.unlink_with_parents_in_model(step.uid, path, parents));
+        self.check(step, Op::Unlink(request), |forest| {
+            forest.unlink_with_parents_in_model((step.uid, step.uid), path, parents)
+        });
     }
 
     /// Repeats a removal in the model, after the forest has made it.
-    pub(super) fn unlink_with_parents_in_model(&mut self, uid: u32, path: &str, parents: u32) -> Result<(), Errno> {
+    pub(super) fn unlink_with_parents_in_model(
+        &mut self,
+        (remover, uid): (u32, u32),
+        path: &str,
+        parents: u32,
+    ) -> Result<(), Errno> {
         let dir_path = path.rsplit_once('/').map_or("", |(dir, _)| dir);
         let has_one_name = self.model.find(0, path, false).is_ok_and(|id| self.model.node(id).nlink == 1);
-        self.model.unlink(self.now, uid, path)?;
+        self.model.unlink(self.now, remover, path)?;
         // The removal of a hard link may be a transaction between subtrees, which leaves the parents alone.
         if has_one_name || self.stat(dir_path).is_none() {
             let roots = Vec::from_iter(self.map.values().map(|entry| entry.id));
