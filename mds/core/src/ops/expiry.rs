@@ -1,7 +1,7 @@
 //! The directory whose expiry rule is read or changed, and the check of an expired file. The rule is in the map (R164).
 
 use pando_proto::mds::{ExpiredFile, GetExpiryRequest, GetExpiryResponse, SetExpiryRequest, SetExpiryResponse};
-use pando_proto::{Errno, Error, Ino, SubtreeId};
+use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
 
 use crate::inode::Inode;
 use crate::interrupt::OpResult;
@@ -45,6 +45,9 @@ pub(super) fn check_unchanged(
     (ino, inode): (Ino, &Inode),
     home: Option<SubtreeId>,
 ) -> OpResult<()> {
+    if view.ns.may_lack_handles() {
+        return Err(Error::new(Reason::Unavailable, "the rank does not know yet which files are open").into());
+    }
     // Each removal of another name has raised the version by one.
     let lost_names = u64::from(expired.nlink.saturating_sub(inode.nlink));
     let is_same = (ino.0, inode.version) == (expired.ino, expired.version.saturating_add(lost_names)) && home.is_none();

@@ -7,6 +7,7 @@ use crate::command::*;
 use crate::invariants;
 use crate::map::{Pg, PgState, PreviousLeaseLength, Subtree};
 
+mod expiry;
 mod holds;
 mod hosts;
 mod mons;

@@ -10,6 +10,7 @@ mod config;
 mod copies;
 mod csi;
 mod disk_kinds;
+mod expiry;
 mod floods;
 mod fsck;
 mod full;

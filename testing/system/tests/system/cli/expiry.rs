@@ -1,0 +1,25 @@
+//! The command for expiry rules, and their export (R164).
+
+use crate::cli::mount_scripts::run_script;
+
+#[test]
+fn r164_a_rule_is_previewed_carried_out_shown_and_imported() {
+    run_script(
+        r#"start_cluster
+        says() { ! "${@:2}" 2>message && grep "$1" message; }
+        pando mkdir -p /cache/d
+        for name in d/old new; do head -c 3000 /dev/zero | pando put - /cache/$name; done
+        says 'needs a unit' pando expiry set /cache --size 400
+        says 'no expiry rule of its own' pando expiry rm /cache
+        pando expiry set /cache --size 4K -n >plan; grep /cache/d/old plan; fails grep /cache/new plan
+        pando stat /cache/d/old
+        pando expiry set /cache --age 7d; pando expiry set /cache --size 4K
+        wait_for fails pando stat /cache/d/old
+        pando stat /cache/new
+        pando status | grep '/cache.*after 7d; oldest first above 4'
+        says 'pando expiry rm' pando rm -r /cache
+        pando --json expiry ls >before; pando config export >exported
+        pando expiry rm /cache; pando config import exported
+        pando --json expiry ls | cmp before"#,
+    );
+}
