@@ -166,7 +166,7 @@ pub enum Command {
     /// Keep deleted files for a time, and restore them.
     #[command(subcommand)]
     Trash(TrashCommand),
-    /// Let the cluster delete a directory's files by age, or the oldest ones above a size.
+    /// Delete a directory's files by age, or the oldest above a size.
     #[command(subcommand)]
     Expiry(ExpiryCommand),
     /// Create, list and roll back snapshots.

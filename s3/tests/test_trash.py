@@ -178,7 +178,7 @@ def test_a_user_gets_no_outdated_key_of_another_member(cluster, gateway, bucket,
 
 
 def test_a_later_delete_of_another_member_hides_no_key_of_a_user(cluster, gateway, bucket, tmp_path):
-    make_team(cluster, bucket, tmp_path, "g:100:rwx,d:g:100:rwx,d:o::-")
+    make_team(cluster, bucket, tmp_path, "g:100:rwx,d:g:100:rwx,d:o::rx")
     user, other = (member_of(cluster, gateway, bucket, uid) for uid in [7, 8])
     user.put("team/d/")
     put_and_delete(user, "team/d/own")
@@ -310,5 +310,4 @@ def test_a_dry_run_lists_a_removed_directory_that_joins_a_living_one(cluster, bu
 def test_a_restore_names_the_older_prefix_that_it_leaves_out(cluster, bucket, restored):
     put_and_delete(bucket, "d/old", "d/lock")
     done = cluster.pando("--json", "trash", "restore", "--since=0s", bucket.path + restored)
-    # These are `d/lock`, which has gone a moment before its directory, and the first `d`.
-    assert json.loads(done)["older"] == 2
+    assert (json.loads(done)["older"], bucket.listed()) == (1, ["d/lock"])
