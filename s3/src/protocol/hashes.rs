@@ -62,7 +62,9 @@ pub(super) async fn add_hash(bucket: &Bucket, key: Key<'_>, mut object: Object) 
 /// Reads in a task that outlives the request, so a client that loses patience gets the hash with a later attempt. A file that
 /// changes meanwhile, such as a growing log, gets none.
 async fn add_large_hash(bucket: &Bucket, key: Key<'_>, object: Object) -> Result<Object> {
-    let (own_bucket, own_key, file) = (bucket.clone(), key.as_str().to_owned(), object.attr);
+    let own_bucket = bucket.clone();
+    let own_key = key.as_str().to_owned();
+    let file = object.attr;
     let task = pando_rpc::spawn(async move {
         let lock = own_bucket.lock_of(&own_key);
         let _turn = lock.lock().await;

@@ -24,7 +24,8 @@ pub(super) fn create_bucket(admin: &Admin) -> anyhow::Result<()> {
 impl Client {
     /// Puts a new key, and reads an earlier one.
     pub(super) fn use_cache(&mut self) -> anyhow::Result<()> {
-        let (seed, sent_at) = (self.roll(), Instant::now());
+        let seed = self.roll();
+        let sent_at = Instant::now();
         let path = format!("cache/{}{seed:x}", DIRECTORIES[self.roll() as usize % DIRECTORIES.len()]);
         if self.call("PUT", &path, &bytes_of(seed))?.is_some() {
             self.expiring.push(ExpiringKey { path, seed, sent_at });
