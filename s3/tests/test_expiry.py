@@ -99,6 +99,18 @@ def test_objects_and_files_expire_into_the_trash_and_stay_in_snapshots(cluster, 
     assert bucket.listed() == ["a/b/object", "file"]
 
 
+def test_a_file_stays_while_a_mount_has_it_open(cluster, bucket):
+    cluster.pando("expiry", "set", bucket.path, "--age=1s")
+    with open(bucket.dir / "log", "wb", buffering=0) as log:
+        log.write(b"a")
+        for _ in range(2):
+            bucket.put("younger")
+            wait_for(lambda: "younger" not in bucket.listed())
+        log.write(b"b")
+        assert bucket.get("log") == b"ab"
+    wait_for(lambda: not bucket.listed())
+
+
 def test_a_dry_run_names_the_oldest_files_whatever_their_mtime_and_deletes_none(cluster, bucket):
     for key in ["c", "a/x", "b"]:
         bucket.put(key, bytes(MIB))

@@ -60,6 +60,10 @@ fn parse_age(text: &str) -> Result<u64, String> {
     if is_none(text) {
         return Ok(0);
     }
+    // Somebody who means months would lose the whole cache.
+    if text.trim().ends_with('M') {
+        return Err("`M` is ambiguous: write minutes like `30m`, and months like `30d`".to_owned());
+    }
     Ok(duration::within(DAY, SECOND..=MAX_AGE)(text)?.as_secs_f64().ceil() as u64)
 }
 

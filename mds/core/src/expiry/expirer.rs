@@ -333,7 +333,7 @@ impl Expirer {
                 freed_below = freed_below.saturating_add(file.size);
             }
             let Err(error) = result else { continue };
-            // A file that was only open for writing leaves no change mark.
+            // A file that was only open leaves no change mark.
             self.listed.marks = None;
             if error.is_retryable() {
                 self.listed.add(&self.rule, file);

@@ -5,7 +5,6 @@ use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
 
 use crate::inode::Inode;
 use crate::interrupt::OpResult;
-use crate::object_writers::may_be_written;
 use crate::permission::{Credentials, READ};
 use crate::resolve::find_dir;
 use crate::view::View;
@@ -51,9 +50,11 @@ pub(super) fn check_unchanged(
     // Each removal of another name has raised the version by one.
     let lost_names = u64::from(expired.nlink.saturating_sub(inode.nlink));
     let is_same = (ino.0, inode.version) == (expired.ino, expired.version.saturating_add(lost_names)) && home.is_none();
+    // A mount registers handles for reads, also for the files that it has open for writing (R33).
+    let is_in_use = inode.is_being_written || view.ns.handles.is_open(ino);
     // A directory that has left and returned has given its files a new arrival.
-    if is_same && view.ns.last_run.path_time <= expired.path_time && !may_be_written(view, ino, inode) {
+    if is_same && view.ns.last_run.path_time <= expired.path_time && !is_in_use {
         return Ok(());
     }
-    Err(Error::explained(Errno::ECANCELED, "the file has changed since its listing".to_owned()).into())
+    Err(Error::explained(Errno::ECANCELED, "the file is open, or has changed since its listing".to_owned()).into())
 }

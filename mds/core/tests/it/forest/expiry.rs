@@ -175,14 +175,14 @@ impl Forest {
         self.cluster.with_ancestors(self.subtree_of(dir)).find(|id| self.rule_of(*id).is_some())
     }
 
-    fn has_writer(&self, id: Id) -> bool {
-        self.model.handles.values().any(|open| open.id == id && open.write)
+    fn is_open(&self, id: Id) -> bool {
+        self.model.handles.values().any(|open| open.id == id)
     }
 
     fn check_expired(&self, top: SubtreeId, path: &str) {
         assert_eq!(self.rule_over(path), Some(top), "R164: {path} is outside of the rule");
         let id = self.model.find(0, path, false).unwrap();
-        assert!(!self.has_writer(id), "R164: {path} is open for writing");
+        assert!(!self.is_open(id), "R164: {path} is open");
         let rule = self.rule_of(top).unwrap();
         let base = self.path_of_id(self.map[&top].id).unwrap();
         let below = path[base.len()..].trim_start_matches('/');
@@ -199,7 +199,7 @@ impl Forest {
         for (below, id) in self.model.paths_below(self.map[&top].id) {
             let node = self.model.node(id);
             let path = if base.is_empty() { below.clone() } else { format!("{base}/{below}") };
-            let is_plain = !self.model.is_dir(id) && node.nlink == 1 && !self.has_writer(id) && node.ctime < before;
+            let is_plain = !self.model.is_dir(id) && node.nlink == 1 && !self.is_open(id) && node.ctime < before;
             let is_covered =
                 is_plain && rule.file_age(below.as_bytes()).is_some() && self.rule_over(&path) == Some(top);
             assert!(!is_covered, "R164: {path} has not expired");

@@ -10,6 +10,7 @@ fn r164_a_rule_is_previewed_carried_out_shown_and_imported() {
         pando mkdir -p /cache/d
         for name in d/old new; do head -c 3000 /dev/zero | pando put - /cache/$name; done
         says 'needs a unit' pando expiry set /cache --size 400
+        says ambiguous pando expiry set /cache --age 1M
         says 'no expiry rule of its own' pando expiry rm /cache
         pando expiry set /cache --size 4K -n >plan; grep /cache/d/old plan; fails grep /cache/new plan
         pando stat /cache/d/old
