@@ -9,6 +9,7 @@ mod names;
 mod parts;
 mod reads;
 mod slots;
+mod sweep;
 mod task_locks;
 mod temporaries;
 #[cfg(test)]
@@ -37,8 +38,9 @@ pub(crate) use self::names::{BUCKET_NAME_RULE, Key, is_bucket_name};
 pub(crate) use self::parts::{MAX_PARTS, Part, changed_part};
 pub(crate) use self::reads::{Content, Object};
 pub(crate) use self::slots::SharedFile;
+pub(crate) use self::sweep::Sweep;
 use self::task_locks::{TaskLock, TaskLocks};
-pub(crate) use self::temporaries::Sightings;
+use self::temporaries::Sightings;
 pub(crate) use self::uploads::Upload;
 use crate::error::{Code, Error, Result, if_present};
 use crate::memory::Memory;
@@ -55,7 +57,7 @@ const MAY_READ_AND_SEARCH: u32 = 5;
 pub(crate) struct Store {
     pub root: Arc<Path>,
     pub memory: Memory,
-    pub sightings: Sightings,
+    sightings: Sightings,
     locks: TaskLocks,
     hashes: Hashes,
 }

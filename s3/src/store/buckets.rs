@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use pando_client::internal::uid_of;
@@ -44,7 +44,8 @@ impl Buckets {
         Ok(buckets)
     }
 
-    async fn candidates(&self) -> Result<BTreeSet<String>> {
+    /// Returns names among which are those of the user's buckets.
+    pub(super) async fn candidates(&self) -> Result<BTreeSet<String>> {
         let mut listing = match self.client.read_dir(&self.store.root).await {
             // R74: a user without a right to the root has its rights to subtrees, and the map names those.
             Err(error) if error.errno() == Errno::EACCES => {
@@ -61,38 +62,6 @@ impl Buckets {
             names.extend(entry.file_name().into_string().ok().filter(|_| entry.kind() == FileKind::Directory));
         }
         Ok(names)
-    }
-
-    /// Returns the names of the buckets that a gateway may clean up by itself. A change in the target of a mirror would
-    /// stop that mirror (R147).
-    async fn to_sweep(&self) -> Result<Vec<String>> {
-        for dir in self.store.root.ancestors() {
-            if pando_mirror::is_target(&self.client, dir).await? {
-                return Ok(Vec::new());
-            }
-        }
-        let mut names = Vec::new();
-        for (name, _) in self.list().await? {
-            if !pando_mirror::is_target(&self.client, &self.store.root.join(&name)).await? {
-                names.push(name);
-            }
-        }
-        Ok(names)
-    }
-
-    /// Removes the uploads that have got no part for some time, and the abandoned temporary files in the top directories
-    /// and in the `sighted` ones, as far as the user may.
-    pub async fn sweep(&self, age: Duration, sighted: &BTreeSet<PathBuf>) -> Result<()> {
-        let mut outcome = Ok(());
-        for name in self.to_sweep().await? {
-            let bucket = self.get(&name)?;
-            outcome = outcome.and(bucket.expire_uploads(age).await);
-            let below = sighted.iter().filter_map(|dir| dir.strip_prefix(&bucket.dir).ok()?.to_str());
-            for dir in BTreeSet::from_iter(below.chain([""])) {
-                outcome = outcome.and(bucket.remove_temporaries(dir).await);
-            }
-        }
-        outcome
     }
 }
 

@@ -19,7 +19,7 @@ const MAX_SIGHTINGS: usize = 1024;
 
 /// The directories in which listings have met temporary files.
 #[derive(Clone, Default)]
-pub(crate) struct Sightings(Arc<Mutex<BTreeSet<PathBuf>>>);
+pub(super) struct Sightings(Arc<Mutex<BTreeSet<PathBuf>>>);
 
 impl Sightings {
     pub fn take(&self) -> BTreeSet<PathBuf> {

@@ -11,7 +11,7 @@ use pando_local_cluster::{LocalCluster, Options};
 use rand::prelude::*;
 
 use super::uploads::empty_part;
-use super::{Bucket, Draft, IMPLICIT, Key, Query, Store};
+use super::{Bucket, Draft, IMPLICIT, Key, Query, Store, Sweep};
 use crate::error::{Code, Result};
 use crate::headers::Headers;
 use crate::memory::Memory;
@@ -149,7 +149,24 @@ async fn begin_replacements(cluster: &LocalCluster, bucket: &Bucket, keys: &[&st
 
 async fn sweep(bucket: &Bucket) {
     let buckets = bucket.store.buckets_of(&bucket.client).unwrap();
-    buckets.sweep(Duration::ZERO, &bucket.store.sightings.take()).await.unwrap();
+    Sweep::new(&bucket.store, Duration::ZERO).run_as(&buckets).await.unwrap();
+}
+
+#[tokio::test]
+async fn r149_the_later_keys_of_a_sweep_visit_only_the_buckets_that_had_something() {
+    let (_cluster, with_upload) = start().await;
+    let root = with_upload.store.buckets_of(&with_upload.client).unwrap();
+    let stranger = with_upload.store.buckets_of(&with_upload.client.as_user(9, 9, [])).unwrap();
+    let clean = root.get("clean").unwrap();
+    clean.create().await.unwrap();
+    with_upload.begin_upload(Key("f"), Headers::default()).await.unwrap();
+
+    let mut sweep = Sweep::new(&root.store, Duration::ZERO);
+    sweep.run_as(&stranger).await.unwrap();
+    assert_eq!(with_upload.head().await.unwrap().entries, 1);
+    clean.begin_upload(Key("f"), Headers::default()).await.unwrap();
+    sweep.run_as(&root).await.unwrap();
+    assert_eq!((with_upload.head().await.unwrap().entries, clean.head().await.unwrap().entries), (0, 1));
 }
 
 #[tokio::test]
