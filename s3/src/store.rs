@@ -62,8 +62,16 @@ pub(crate) struct Store {
     hashes: Hashes,
 }
 
-/// The MD5s of files from mounts, by the tags and ctimes of these files.
-type Hashes = Arc<Mutex<LruCache<(u128, i64), Digest>>>;
+/// The knowledge from reading a file that has no digest.
+#[derive(Clone, Copy)]
+pub(crate) struct Hashed {
+    pub md5: Digest,
+    /// The digest of the content if it is uploaded in the way that its headers name, in parts or whole.
+    pub stamp: Digest,
+}
+
+/// The hashes of files from mounts, by the tags and ctimes of these files.
+type Hashes = Arc<Mutex<LruCache<(u128, i64), Hashed>>>;
 const MAX_HASHES: NonZeroUsize = NonZeroUsize::new(1 << 16).unwrap();
 
 impl Store {
@@ -120,8 +128,8 @@ impl Bucket {
         if key.is_empty() { self.dir.clone() } else { self.dir.join(key.trim_matches('/')) }
     }
 
-    /// Returns the MD5 of a file, if the gateway has read this content before.
-    pub fn known_hash(&self, file: &Attr) -> Option<Digest> {
+    /// Returns the hash of a file, if the gateway has read this content before.
+    pub fn known_hash(&self, file: &Attr) -> Option<Hashed> {
         self.store.hashes.lock().get(&(file.tag().bits(), file.ctime)).copied()
     }
 
@@ -130,8 +138,8 @@ impl Bucket {
         self.store.locks.lock_of(self.path(key))
     }
 
-    pub fn note_hash(&self, file: &Attr, md5: Digest) {
-        self.store.hashes.lock().put((file.tag().bits(), file.ctime), md5);
+    pub fn note_hash(&self, file: &Attr, hashed: Hashed) {
+        self.store.hashes.lock().put((file.tag().bits(), file.ctime), hashed);
     }
 
     async fn stat(&self, key: &str) -> Result<Option<Attr>> {

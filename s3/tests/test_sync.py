@@ -3,11 +3,13 @@
 import base64
 import gzip
 import hashlib
+import io
 import os
 import shutil
 import time
 
 import pytest
+from boto3.s3.transfer import TransferConfig
 
 from rig import MIB, refused, run, wait_for
 
@@ -97,7 +99,16 @@ def test_an_etag_changes_only_with_the_bytes(cluster, bucket, size):
     bucket.put("d/f", IfMatch=first)
 
 
-def test_an_encoding_lasts_as_long_as_its_content(cluster, bucket):
+@pytest.mark.parametrize(("size", "part_size"), [(4, None), (5 * MIB, None), (10 * MIB, 5 * MIB + 1), (4, 5 * MIB)])
+def test_an_encoding_lasts_as_long_as_its_content(cluster, bucket, size, part_size):
+    def upload(key):
+        if part_size is None:
+            return bucket.put(key, packed, ContentEncoding="gzip")
+        in_parts = TransferConfig(multipart_threshold=1, multipart_chunksize=part_size)
+        return bucket.upload_fileobj(
+            Key=key, Fileobj=io.BytesIO(packed), ExtraArgs={"ContentEncoding": "gzip"}, Config=in_parts
+        )
+
     def encodings(key):
         bucket.copy_object(Key="copied", CopySource=f"{bucket.name}/{key}")
         answers = [
@@ -108,13 +119,16 @@ def test_an_encoding_lasts_as_long_as_its_content(cluster, bucket):
         return {it.get("ContentEncoding") for it in [*answers, bucket.head_object(Key="copied")]}
 
     cluster.pando("trash", "on", bucket.path)
+    packed = gzip.compress(os.urandom(size), 0)
     for key in ["app.js", "deleted.js"]:
-        bucket.put(key, gzip.compress(b"code"), ContentEncoding="gzip")
+        upload(key)
     run("cp", "-a", bucket.dir / "app.js", bucket.dir / "same.js")
     bucket.delete_object(Key="deleted.js")
     cluster.pando("trash", "restore", f"{bucket.path}/deleted.js")
     assert encodings("app.js") == encodings("same.js") == encodings("deleted.js") == {"gzip"}
-    (bucket.dir / "app.js").write_text("plain code")
+    run("touch", bucket.dir / "app.js")
+    assert encodings("app.js") == {"gzip"}
+    (bucket.dir / "app.js").write_bytes(bytes(len(packed)))
     assert encodings("app.js") == {None}
     # Release 0.5 has stored no stamp with an encoding alone.
     os.setxattr(bucket.dir / "same.js", "user.s3", b"content-encoding: gzip\n")

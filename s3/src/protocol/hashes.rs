@@ -1,30 +1,73 @@
 //! The MD5 of a file from a mount, which its ETag does not show. Sync tools that find no hash compare only sizes.
 
+use std::num::NonZeroU64;
+
 use base64_simd::STANDARD as BASE64;
 use futures_util::TryStreamExt as _;
 use pando_proto::mds::{Attr, Digest};
 use s3s::crypto::{Checksum as _, Md5};
 
+use super::multipart::PART_SIZE_HEADER;
 use super::payload::to_digest;
 use crate::error::{Error, Result};
 use crate::headers::{ENCODING, Headers, USER_PREFIX};
-use crate::store::{Bucket, Key, MAX_ATTEMPTS, Object, WRITE_PIECE_BYTES};
+use crate::store::{Bucket, Hashed, Key, MAX_ATTEMPTS, Object, WRITE_PIECE_BYTES};
 
 /// A larger file is read for its hash only for the sync tools, because most clients send a HEAD before they read a range.
 const MAX_HASHED_BYTES: u64 = 4 << 20;
 
-fn is_small_without_digest(attr: &Attr) -> bool {
-    attr.digest.is_none() && attr.size <= MAX_HASHED_BYTES
-}
-
 /// Returns true if the HEAD of a file gets its hash. Only rclone and s3cmd read that, and s3cmd names no user agent.
-pub(super) fn is_wanted(attr: &Attr, user_agent: Option<&str>) -> bool {
+pub(super) fn is_wanted(object: &Object, user_agent: Option<&str>) -> bool {
     let is_sync_tool = user_agent.is_none_or(|name| name.starts_with("rclone") || name.starts_with("s3cmd"));
-    is_small_without_digest(attr) || attr.digest.is_none() && is_sync_tool
+    let is_small = object.attr.size <= MAX_HASHED_BYTES;
+    object.attr.digest.is_none() && (is_small || is_sync_tool || doubtful_encoding(object).is_some())
 }
 
-/// Returns the MD5 of a file that was just found, or `None` if the key has another one by now.
-async fn hash_of(bucket: &Bucket, key: Key<'_>, file: &Attr) -> Result<Option<Digest>> {
+/// Returns the stored encoding of a file whose content may have changed since. After `cp -a`, `touch` or a restore, only
+/// the hash shows that the content is still the same.
+fn doubtful_encoding(object: &Object) -> Option<String> {
+    if object.attr.digest.is_some() || object.headers.get(ENCODING).is_some() {
+        return None;
+    }
+    Headers::decode(&object.xattr).0.remove(ENCODING)
+}
+
+/// The digest that an upload in parts of one size gives to a content.
+struct PartsHasher {
+    part_bytes: u64,
+    /// The MD5 of the present part, and its bytes.
+    part: Md5,
+    filled: u64,
+    of_parts: Md5,
+}
+
+impl PartsHasher {
+    fn new(part_bytes: NonZeroU64) -> Self {
+        Self { part_bytes: part_bytes.get(), part: Md5::new(), filled: 0, of_parts: Md5::new() }
+    }
+
+    fn update(&mut self, mut data: &[u8]) {
+        while !data.is_empty() {
+            if self.filled == self.part_bytes {
+                self.of_parts.update(&std::mem::replace(&mut self.part, Md5::new()).finalize());
+                self.filled = 0;
+            }
+            let (taken, rest) = data.split_at((self.part_bytes - self.filled).min(data.len() as u64) as usize);
+            self.part.update(taken);
+            self.filled += taken.len() as u64;
+            data = rest;
+        }
+    }
+
+    /// Returns the digest without its number of parts.
+    fn finish(mut self) -> Digest {
+        self.of_parts.update(&self.part.finalize());
+        to_digest(self.of_parts, 0)
+    }
+}
+
+/// Reads a file that was just found. Returns `None` if the key has another one by now.
+async fn read_hash(bucket: &Bucket, key: Key<'_>, file: &Attr, stored: &Headers) -> Result<Option<Hashed>> {
     if let known @ Some(_) = bucket.known_hash(file) {
         return Ok(known);
     }
@@ -33,74 +76,77 @@ async fn hash_of(bucket: &Bucket, key: Key<'_>, file: &Attr) -> Result<Option<Di
         return Ok(None);
     }
     let mut md5 = Md5::new();
+    let mut in_parts = stored.get(PART_SIZE_HEADER).and_then(|size| size.parse().ok()).map(PartsHasher::new);
     let mut pieces = content.pieces(WRITE_PIECE_BYTES);
     while let Some(piece) = pieces.try_next().await? {
         md5.update(&piece);
+        if let Some(in_parts) = &mut in_parts {
+            in_parts.update(&piece);
+        }
     }
-    let digest = to_digest(md5, 0);
-    bucket.note_hash(file, digest);
-    Ok(Some(digest))
+    let md5 = to_digest(md5, 0);
+    let hashed = Hashed { md5, stamp: in_parts.map_or(md5, PartsHasher::finish) };
+    bucket.note_hash(file, hashed);
+    Ok(Some(hashed))
 }
 
-/// Gives the object of a key its hash, and all headers that were stored with the same content.
-pub(super) async fn add_hash(bucket: &Bucket, key: Key<'_>, mut object: Object) -> Result<Object> {
-    if object.attr.size > MAX_HASHED_BYTES {
-        return add_large_hash(bucket, key, object).await;
+/// Returns the hash of an object that was just found, or `None` if the key has another file by now. A large one is read in
+/// a task that outlives the request, so a client that loses patience gets the hash with a later attempt.
+async fn hash_of(bucket: &Bucket, key: Key<'_>, object: &Object) -> Result<Option<Hashed>> {
+    let file = object.attr;
+    let stored = Headers::decode(&object.xattr);
+    if file.size <= MAX_HASHED_BYTES {
+        return read_hash(bucket, key, &file, &stored).await;
     }
+    let own_bucket = bucket.clone();
+    let own_key = key.as_str().to_owned();
+    let task = pando_rpc::spawn(async move {
+        let lock = own_bucket.lock_of(&own_key);
+        let _turn = lock.lock().await;
+        read_hash(&own_bucket, Key::to_read(&own_key)?, &file, &stored).await
+    });
+    match task.await.unwrap_or_else(|_| Err(Error::changing())) {
+        Err(_) if bucket.find(key).await?.attr.tag() != file.tag() => Ok(None),
+        outcome => outcome,
+    }
+}
+
+/// Gives the object of a key its hash, and all headers that were stored with the same content. A large file that changes
+/// meanwhile, such as a growing log, gets no hash.
+pub(super) async fn add_hash(bucket: &Bucket, key: Key<'_>, mut object: Object) -> Result<Object> {
     for _ in 0..MAX_ATTEMPTS {
-        if object.attr.digest.is_some() {
+        if let Some(hashed) = hash_of(bucket, key, &object).await? {
+            return Ok(with_hash(object, hashed));
+        }
+        object = bucket.find(key).await?;
+        let is_large = object.attr.size > MAX_HASHED_BYTES;
+        if object.attr.digest.is_some() || is_large && doubtful_encoding(&object).is_none() {
             return Ok(object);
         }
-        match hash_of(bucket, key, &object.attr).await? {
-            Some(digest) => return Ok(with_hash(object, digest)),
-            None => object = bucket.find(key).await?,
+        if is_large {
+            break;
         }
     }
     Err(Error::changing())
 }
 
-/// Reads in a task that outlives the request, so a client that loses patience gets the hash with a later attempt. A file that
-/// changes meanwhile, such as a growing log, gets none.
-async fn add_large_hash(bucket: &Bucket, key: Key<'_>, object: Object) -> Result<Object> {
-    let own_bucket = bucket.clone();
-    let own_key = key.as_str().to_owned();
-    let file = object.attr;
-    let task = pando_rpc::spawn(async move {
-        let lock = own_bucket.lock_of(&own_key);
-        let _turn = lock.lock().await;
-        hash_of(&own_bucket, Key::to_read(&own_key)?, &file).await
-    });
-    let failure = match task.await.unwrap_or_else(|_| Err(Error::changing())) {
-        Ok(Some(digest)) => return Ok(with_hash(object, digest)),
-        other => other.err().unwrap_or_else(Error::changing),
-    };
-    let present = bucket.find(key).await?;
-    if present.attr.tag() == file.tag() { Err(failure) } else { Ok(present) }
-}
-
-fn with_hash(mut object: Object, digest: Digest) -> Object {
+fn with_hash(mut object: Object, Hashed { md5, stamp }: Hashed) -> Object {
     // The first header is that of rclone, and the second one that of s3cmd.
-    object.headers.set(&format!("{USER_PREFIX}md5chksum"), BASE64.encode_to_string(digest.bits().to_be_bytes()));
-    object.headers.set(&format!("{USER_PREFIX}s3cmd-attrs"), format!("md5:{:032x}", digest.bits()));
+    object.headers.set(&format!("{USER_PREFIX}md5chksum"), BASE64.encode_to_string(md5.bits().to_be_bytes()));
+    object.headers.set(&format!("{USER_PREFIX}s3cmd-attrs"), format!("md5:{:032x}", md5.bits()));
     let stored = Headers::decode(&object.xattr);
-    if stored.has_stamp(digest) {
+    if stored.has_stamp(stamp) {
         object.headers.0.extend(stored.0);
     }
     object
 }
 
-/// Gives an object the encoding with which its content was stored. After `cp -a` or a restore, only the hash shows that the
-/// content is still the same.
+/// Gives an object the encoding with which its content was stored.
 pub(super) async fn recover_encoding(bucket: &Bucket, key: Key<'_>, object: &mut Object) -> Result<()> {
-    if !is_small_without_digest(&object.attr) || object.headers.get(ENCODING).is_some() {
-        return Ok(());
-    }
-    let stored = Headers::decode(&object.xattr);
-    if let Some(encoding) = stored.get(ENCODING) {
-        let digest = Box::pin(hash_of(bucket, key, &object.attr)).await?.ok_or_else(Error::changing)?;
-        if stored.has_stamp(digest) {
-            object.headers.set(ENCODING, encoding);
-        }
+    let Some(encoding) = doubtful_encoding(object) else { return Ok(()) };
+    let hashed = Box::pin(hash_of(bucket, key, object)).await?.ok_or_else(Error::changing)?;
+    if Headers::decode(&object.xattr).has_stamp(hashed.stamp) {
+        object.headers.set(ENCODING, encoding);
     }
     Ok(())
 }

@@ -106,7 +106,7 @@ pub(super) async fn head_object(call: &mut Call, input: HeadObjectInput) -> Resu
     let bucket = call.buckets.get(&input.bucket)?;
     let key = Key::to_read(&input.key)?;
     let mut object = bucket.find(key).await?;
-    if hashes::is_wanted(&object.attr, call.header("user-agent")) {
+    if hashes::is_wanted(&object, call.header("user-agent")) {
         object = Box::pin(hashes::add_hash(&bucket, key, object)).await?;
     }
     let range = match input.part_number {
