@@ -1,9 +1,8 @@
 import itertools
-import shutil
 
 import pytest
 
-from rig import Bucket, Cluster, run
+from rig import Bucket, Cluster
 
 NUMBERS = itertools.count()
 
@@ -12,12 +11,7 @@ NUMBERS = itertools.count()
 def cluster(tmp_path_factory):
     cluster = Cluster(tmp_path_factory.mktemp("cluster"))
     yield cluster
-    run("umount", "--lazy", cluster.mount)
-    cluster.pando("fsck")
-    for name in list(cluster.processes):
-        cluster.kill(name)
-    shutil.rmtree(cluster.dir / "osd.1")
-    assert not [log for log in cluster.dir.glob("*.log") if "panicked" in log.read_text()]
+    cluster.end()
 
 
 @pytest.fixture(scope="session")

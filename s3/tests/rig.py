@@ -5,6 +5,7 @@ import http.client
 import json
 import os
 import re
+import shutil
 import ssl
 import subprocess
 import time
@@ -59,11 +60,12 @@ def total(metrics, name):
 
 
 class Cluster:
-    def __init__(self, directory):
+    def __init__(self, directory, program=PANDO):
         self.dir = directory
+        self.program = program
         self.processes = {}
         self.admin = ["--mons", MON, "--credential", self.dir / "admin.root.pem"]
-        run(PANDO, "secure", "init", "--dir", self.dir, "admin.root", *DAEMONS)
+        run(program, "secure", "init", "--dir", self.dir, "admin.root", *DAEMONS)
         self.start_daemon("mon.1", "--bootstrap", "--replicas=1", "--expected-osds=1").wait(TIMEOUT)
         for daemon in DAEMONS:
             self.start_daemon(daemon)
@@ -85,14 +87,22 @@ class Cluster:
         child.kill()
         child.wait(TIMEOUT)
 
+    def end(self):
+        run("umount", "--lazy", self.mount)
+        self.pando("fsck")
+        for name in list(self.processes):
+            self.kill(name)
+        shutil.rmtree(self.dir / "osd.1")
+        assert not [log for log in self.dir.glob("*.log") if "panicked" in log.read_text()]
+
     def start_daemon(self, name, *flags):
         kind, number = name.split(".")
         flags += ("--listen", MON) if kind == "mon" else ("--mons", MON, "--listen=127.0.0.1:0")
         flags += ("--rank", number, "--http", RANK_METRICS[int(number)]) if kind == "mds" else ("--data-dir", name)
-        return self.start(name, PANDO, "daemon", kind, "--credential", f"{name}.pem", *flags)
+        return self.start(name, self.program, "daemon", kind, "--credential", f"{name}.pem", *flags)
 
     def pando(self, *words, credential="admin.root.pem"):
-        return run(PANDO, "--timeout=60s", "--mons", MON, "--credential", credential, *words, cwd=self.dir)
+        return run(self.program, "--timeout=60s", "--mons", MON, "--credential", credential, *words, cwd=self.dir)
 
     def rank_metric(self, name):
         context = ssl.create_default_context(cafile=self.dir / "admin.root.pem")
@@ -128,7 +138,8 @@ class Cluster:
 
     def serve(self, name, *flags, **options):
         flags += ("--keys=keys", "--listen=127.0.0.1:0", "--http=127.0.0.1:0")
-        child = self.start(name, PANDO, "--json", "--mons", MON, "s3", "serve", "/buckets", *flags, **options)
+        command = [self.program, "--json", "--mons", MON, "s3", "serve", "/buckets"]
+        child = self.start(name, *command, *flags, **options)
         return Gateway(json.loads(wait_for((self.dir / f"{name}.out").read_text)), self.key, child.pid)
 
 
