@@ -108,11 +108,6 @@ fn now() -> Duration {
     UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// Returns the time before which things have an age. All have the age 0, whatever the clocks say.
-fn moment_before(age: Duration) -> i64 {
-    if age.is_zero() { i64::MAX } else { now().saturating_sub(age).as_nanos() as i64 }
-}
-
 fn wrong_answer() -> Error {
     Code::InternalError.because("a rank has given an impossible answer: see its log")
 }

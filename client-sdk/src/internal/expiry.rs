@@ -70,6 +70,6 @@ pub async fn preview(
     let usage = state.usage.filter(|usage| usage.is_complete && state.spared_subtrees.is_empty());
     let counted_bytes = usage.map(|usage| usage.bytes.saturating_add(usage.shared_bytes));
     let map = client.map();
-    let has_passed = |due_at| map.history.times.has_passed(due_at, state.now);
-    Ok((expiry::preview(files, (walk.kept(), counted_bytes), rule.max_bytes, has_passed), walk.kept()))
+    let has_lasted = |span| map.history.times.has_lasted(span, state.now);
+    Ok((expiry::preview(files, (walk.kept(), counted_bytes), rule.max_bytes, has_lasted), walk.kept()))
 }

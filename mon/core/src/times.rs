@@ -1,5 +1,7 @@
 //! [`Times`]: the clock of the mons, by which no wrong clock and no outage lets things expire all at once (R156).
 
+use std::ops::Range;
+
 use pando_proto::mon::{self, SkippedTime};
 
 use crate::command::{Command, NoteTime};
@@ -35,10 +37,20 @@ impl Times {
         self.skipped.iter().fold(end, postpone) <= trusted
     }
 
-    /// Does as [`has_passed`](Self::has_passed), but gives no credit at all to a clock that has jumped ahead (R165).
-    pub fn has_surely_passed(&self, end: i64, now: i64) -> bool {
-        let has_jumped = now > self.noted.saturating_add(MAX_STEP_NANOS);
-        self.noted != 0 && self.has_passed(end, if has_jumped { self.noted } else { now })
+    /// Returns true if as much time as a span has gone by since its start (R165). Unlike in [`has_passed`](Self::has_passed),
+    /// no skipped time counts, and a clock that has jumped ahead gets no credit at all.
+    pub fn has_lasted(&self, span: Range<i64>, now: i64) -> bool {
+        let has_jumped = self.noted != 0 && now > self.noted.saturating_add(MAX_STEP_NANOS);
+        let postpone = |end: i64, SkippedTime { from, to }: &SkippedTime| match *from < end && span.start < *to {
+            true => end.saturating_add(to - span.start.max(*from)),
+            false => end,
+        };
+        self.skipped.iter().fold(span.end, postpone) <= if has_jumped { self.noted } else { now }
+    }
+
+    /// Does as [`has_lasted`](Self::has_lasted), but trusts no clock before the first note.
+    pub fn has_surely_lasted(&self, span: Range<i64>, now: i64) -> bool {
+        self.noted != 0 && self.has_lasted(span, now)
     }
 
     /// Returns the time for a change by a process whose clock shows `now`, and may be behind (R165).
@@ -140,10 +152,31 @@ mod tests {
         let mut map = map();
         let end = START + NANOS_PER_MINUTE;
         let times = &map.history.times;
-        assert_eq!([end - 1, end, START + DAY].map(|now| times.has_surely_passed(end, now)), [false, true, false]);
-        assert!(!Times::default().has_surely_passed(end, end), "no mon has noted its clock yet");
+        assert_eq!(
+            [end - 1, end, START + DAY].map(|now| times.has_surely_lasted(START..end, now)),
+            [false, true, false]
+        );
+        assert!(!Times::default().has_surely_lasted(START..end, end), "no mon has noted its clock yet");
         tick(&mut map, START - DAY);
         assert_eq!([START - DAY, end].map(|now| map.history.times.time_of_change(now)), [START, end]);
+    }
+
+    #[test]
+    fn r165_no_jump_shortens_an_age_and_each_age_ends() {
+        for mut seed in 0..200 {
+            let mut below = |limit: i64| (splitmix(&mut seed) % limit.unsigned_abs()).cast_signed();
+            let mut map = map();
+            let [age, arrival] = [below(4 * HOUR), below(60) * NANOS_PER_MINUTE];
+            let jumps = [(); 3].map(|()| (below(2 * HOUR), MAX_STEP_NANOS + 1 + below(4 * HOUR)));
+            let clock = |real: i64| START + real + jumps.iter().filter(|it| it.0 < real).map(|it| it.1).sum::<i64>();
+            let span = clock(arrival)..clock(arrival) + age;
+            let slack = 3 * (NOTE_INTERVAL_NANOS + NANOS_PER_MINUTE);
+            for real in (0..6 * HOUR).step_by(NANOS_PER_MINUTE as usize) {
+                tick(&mut map, clock(real));
+                let has_lasted = map.history.times.has_surely_lasted(span.clone(), clock(real));
+                assert!(if has_lasted { real >= arrival + age } else { real < arrival + age + slack }, "{real}");
+            }
+        }
     }
 
     #[test]

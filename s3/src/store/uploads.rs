@@ -18,7 +18,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 
 use super::slots::{ENDED_FILE, SHARED_FILE};
 use super::task_locks::TaskLock;
-use super::{Bucket, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query, moment_before, next_after, now, wrong_answer};
+use super::{Bucket, IMPLICIT, Key, MAX_ATTEMPTS, Object, Query, next_after, now, wrong_answer};
 use crate::error::{Code, Error, Result, if_present};
 use crate::headers::{Headers, XATTR};
 
@@ -238,27 +238,29 @@ impl Bucket {
         let unless_denied = |outcome: Result<()>| {
             outcome.or_else(|error| if error.code == Code::AccessDenied { Ok(()) } else { Err(error) })
         };
-        let before = moment_before(age);
         let sweeping = async {
             let mut entries = self.entries("", UPLOADS_PREFIX);
             while let Some((dir, _)) = entries.try_next().await?.filter(|(name, _)| name.starts_with(UPLOADS_PREFIX)) {
-                unless_denied(self.expire_in(&dir, before).await)?;
+                unless_denied(self.expire_in(&dir, age).await)?;
             }
             Ok(())
         };
         unless_denied(sweeping.await)
     }
 
-    async fn expire_in(&self, uploads: &str, before: i64) -> Result<()> {
+    async fn expire_in(&self, uploads: &str, idle_age: Duration) -> Result<()> {
         let rule = self.expiry().await?;
         let map = self.client.map();
+        let has_age = |start: i64, age: Duration| {
+            let end = start.saturating_add(age.as_nanos().try_into().unwrap_or(i64::MAX));
+            // All things have the age 0, whatever the clocks say.
+            age.is_zero() || map.history.times.has_lasted(start..end, now().as_nanos() as i64)
+        };
         let mut entries = self.entries(uploads, "");
         while let Some((id, upload)) = entries.try_next().await? {
             let key = key_in(&upload.headers).unwrap_or_default();
-            let end =
-                rule.upload_age(key.as_bytes()).map(|age| upload.attr.birth_time.saturating_add(age.as_nanos() as i64));
-            let is_too_old = end.is_some_and(|end| map.history.times.has_surely_passed(end, now().as_nanos() as i64));
-            if !is_id(&id) || upload.attr.mtime >= before && !is_too_old {
+            let is_too_old = rule.upload_age(key.as_bytes()).is_some_and(|age| has_age(upload.attr.birth_time, age));
+            if !is_id(&id) || !is_too_old && !has_age(upload.attr.mtime, idle_age) {
                 continue;
             }
             if let Some(dir) = Key::to_write(&key).ok().and_then(|key| key.parents().first().copied()) {

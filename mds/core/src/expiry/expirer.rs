@@ -86,8 +86,8 @@ fn rule_count(map: &ClusterMap) -> usize {
     map.subtrees.values().filter(|subtree| subtree.expiry.is_some()).count().max(1)
 }
 
-fn due_order(due_at: i64) -> Order {
-    (due_at, 0)
+fn is_due(map: &ClusterMap, now: Moment, (due_at, arrived_at): Order) -> bool {
+    map.history.times.has_surely_lasted(arrived_at..due_at, now.wall)
 }
 
 /// Returns true for an error which shows that a file is not the listed one any more, or may not be removed now.
@@ -101,8 +101,8 @@ impl Listed {
         if rule.max_bytes > 0 {
             self.by_age.add(file.age_order(), Rc::clone(&file));
         }
-        if let Some(due_at) = file.due_at {
-            self.by_due_time.add(due_order(due_at), file);
+        if let Some(order) = file.due_order() {
+            self.by_due_time.add(order, file);
         }
     }
 }
@@ -148,7 +148,7 @@ impl Expirer {
         if self.awaits_retry(now) || expiry::obstacle(map, self.top, &self.rule).is_some() {
             return Round::new();
         }
-        let is_due = |(due_at, _): Order| map.history.times.has_surely_passed(due_at, now.wall);
+        let is_due = |order| is_due(map, now, order);
         let files = self.next_files(is_due);
         if !files.is_empty() {
             let round = files.iter().map(|file| self.removal_of(file)).collect();
@@ -197,8 +197,8 @@ impl Expirer {
             && let Some(file) = by_age.pop_if(|_| self.excess > 0)
         {
             self.excess = self.excess.saturating_sub(file.size);
-            if let Some(due_at) = file.due_at {
-                by_due_time.remove(due_order(due_at), &file);
+            if let Some(order) = file.due_order() {
+                by_due_time.remove(order, &file);
             }
             files.push(file);
         }
@@ -310,7 +310,7 @@ impl Expirer {
         }
         let limit = (QUEUED_FILES / rule_count(map)).clamp(QUEUE_BOUNDS.0, QUEUE_BOUNDS.1);
         self.listed.by_age.trim(limit, |_| true);
-        self.listed.by_due_time.trim(limit, |(due_at, _)| !map.history.times.has_surely_passed(due_at, now.wall));
+        self.listed.by_due_time.trim(limit, |order| !is_due(map, now, order));
         let damage = walk.take_damage();
         if walk.next_round().is_empty() {
             self.next_walk_at = now.boottime + Pacer::EXPIRY.rest_after(now.boottime.saturating_sub(*began));

@@ -1,6 +1,7 @@
 //! The files that a rule would remove now, for a dry run.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::{Candidate, Kept};
 
@@ -19,7 +20,7 @@ pub fn preview(
     mut files: Vec<Candidate>,
     (kept, counted_bytes): (Kept, Option<u64>),
     max_bytes: u64,
-    has_passed: impl Fn(i64) -> bool,
+    has_lasted: impl Fn(Range<i64>) -> bool,
 ) -> Vec<(Candidate, Cause)> {
     files.sort_by(|one, other| (one.age_order(), &one.path).cmp(&(other.age_order(), &other.path)));
     // The bytes of a file with several names go with the last one.
@@ -33,7 +34,7 @@ pub fn preview(
     for cause in [Cause::Age, Cause::Size] {
         for (file, chosen) in files.iter().zip(&mut causes).filter(|(_, chosen)| chosen.is_none()) {
             let goes = match cause {
-                Cause::Age => file.due_at.is_some_and(&has_passed),
+                Cause::Age => file.due_at.is_some_and(|due_at| has_lasted(file.arrived_at..due_at)),
                 Cause::Size => max_bytes > 0 && bytes > max_bytes,
             };
             if goes && let Some((size, left)) = names.get_mut(&file.ino) {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::Candidate;
 
-/// The place of a file in a queue: one or two times.
+/// The place of a file in a queue: two times.
 pub(super) type Order = (i64, i64);
 
 /// See the [module](self).

@@ -207,4 +207,9 @@ impl Candidate {
     pub(super) fn age_order(&self) -> (i64, i64) {
         (self.arrived_at, self.changed_at)
     }
+
+    /// Returns the place among the files that expire by their age.
+    pub(super) fn due_order(&self) -> Option<(i64, i64)> {
+        Some((self.due_at?, self.arrived_at))
+    }
 }
