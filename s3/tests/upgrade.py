@@ -42,15 +42,15 @@ def work_through_both(cluster, old, new, has_slots):
     assert old.get("a/b/c/f") == new.get("a/b/c/f") == data
 
     for beginner, first, later, ender in itertools.product([old, new], repeat=4):
-        upload = Upload("parts/f", beginner, [first, later, later])
-        if has_slots and (beginner, first, ender) == (new, new, old):
-            with refused("InvalidPart"):
-                upload.complete(old)
-            upload.complete(new)
-        else:
-            upload.complete(ender)
-    for writer, other in itertools.product([old, new], repeat=2):
-        other.abort_multipart_upload(**Upload("aborted", writer, [writer] * 3).names)
+        if beginner is old or not has_slots:
+            Upload("parts/f", beginner, [first, later, later]).complete(ender)
+            ender.abort_multipart_upload(**Upload("aborted", beginner, [first] * 3).names)
+    if has_slots:
+        upload = Upload("parts/f", new, [new] * 3)
+        # A list without the parts in slots could make a client complete a shorter object.
+        with refused("NoSuchUpload"):
+            old.list_parts(**upload.names)
+        upload.complete(new)
     assert sorted(os.listdir(old.dir)) == ["a", "parts"]
 
 

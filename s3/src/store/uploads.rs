@@ -26,8 +26,9 @@ const ID_DIGITS: usize = 32;
 /// The header of an upload that has its key, and that of an object which names its upload.
 const KEY_HEADER: &str = "key";
 const ID_HEADER: &str = "upload";
-/// The header of an upload whose parts may use slots. A gateway of release 0.5 can still complete the others.
-const SLOTS_HEADER: &str = "slots";
+/// The header with the key of an upload whose parts may use slots. A gateway of release 0.5 would list only some of these
+/// parts, so it must not find the upload.
+const SLOTS_KEY_HEADER: &str = "slots-key";
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 const PARALLEL_REMOVALS: usize = 16;
 
@@ -47,7 +48,7 @@ fn is_id(text: &str) -> bool {
 }
 
 fn key_in(headers: &Headers) -> Option<String> {
-    Some(percent_decode_str(headers.get(KEY_HEADER)?).decode_utf8().ok()?.into_owned())
+    Some(percent_decode_str(headers.get(KEY_HEADER).or(headers.get(SLOTS_KEY_HEADER))?).decode_utf8().ok()?.into_owned())
 }
 
 fn named_object(entry: DirEntry) -> Option<(String, Object)> {
@@ -112,10 +113,9 @@ impl Bucket {
     /// Begins an upload, and returns its id. The ids sort by their times.
     pub async fn begin_upload(&self, key: Key<'_>, mut headers: Headers) -> Result<String> {
         let id = format!("{:016x}{:016x}", now().as_nanos(), rand::random::<u64>());
-        headers.set(KEY_HEADER, utf8_percent_encode(key.0, ESCAPED).to_string());
-        if self.client.map().supports(Feature::WholePuts) && !key.is_directory() {
-            headers.set(SLOTS_HEADER, "yes");
-        }
+        let has_slots = self.client.map().supports(Feature::WholePuts) && !key.is_directory();
+        let key_header = if has_slots { SLOTS_KEY_HEADER } else { KEY_HEADER };
+        headers.set(key_header, utf8_percent_encode(key.0, ESCAPED).to_string());
         let options = headers.to_options(IMPLICIT).condition(Condition::ABSENT);
         let uploads = self.path(&self.own_uploads());
         // The end of another upload may remove the directory again.
@@ -163,7 +163,7 @@ impl Bucket {
         }
         headers.0.remove(KEY_HEADER);
         headers.set(ID_HEADER, id);
-        let has_slots = headers.0.remove(SLOTS_HEADER).is_some();
+        let has_slots = headers.0.remove(SLOTS_KEY_HEADER).is_some();
         Ok(Some(Upload { bucket: self.clone(), uploads, dir, has_slots, headers }))
     }
 
