@@ -14,6 +14,8 @@ pub(crate) const CHECKSUM_PREFIX: &str = "x-amz-checksum-";
 pub(crate) const ENCODING: &str = "content-encoding";
 /// The line that ties some headers to a content. A write through a mount keeps the attribute, and so does `cp -a`.
 const STAMP: &str = "stamp";
+/// The line with the size of an encoded content. A file of another size has surely changed, so it needs no hash.
+const ENCODED_SIZE: &str = "encoded-size";
 /// The user metadata in which sync tools keep the time or the hash of a content.
 const OF_CONTENT: [&str; 7] = ["mtime", "ctime", "md5chksum", "md5", "sha256", "s3cmd-attrs", "mc-attrs"];
 const STANDARD: [&str; 6] =
@@ -84,6 +86,18 @@ impl Headers {
 
     pub fn set(&mut self, name: &str, value: impl Into<String>) {
         self.0.insert(name.to_owned(), value.into());
+    }
+
+    /// Notes the size of a new content, if that has an encoding.
+    pub fn note_size(&mut self, size: u64) {
+        if self.get(ENCODING).is_some() {
+            self.set(ENCODED_SIZE, size.to_string());
+        }
+    }
+
+    /// Returns false if the headers were stored with a content of another size.
+    pub fn may_have_size(&self, size: u64) -> bool {
+        self.get(ENCODED_SIZE).is_none_or(|text| text.parse() == Ok(size))
     }
 
     /// Returns the options that store the headers with a digest.

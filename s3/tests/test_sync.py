@@ -7,11 +7,12 @@ import io
 import os
 import shutil
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from boto3.s3.transfer import TransferConfig
 
-from rig import MIB, refused, run, wait_for
+from rig import MIB, outcome, refused, run, wait_for
 
 
 def prefixes(bucket, **fields):
@@ -133,6 +134,38 @@ def test_an_encoding_lasts_as_long_as_its_content(cluster, bucket, size, part_si
     # Release 0.5 has stored no stamp with an encoding alone.
     os.setxattr(bucket.dir / "same.js", "user.s3", b"content-encoding: gzip\n")
     assert encodings("same.js") == {"gzip"}
+
+
+def test_a_download_does_not_hold_the_memory_that_the_proof_of_its_encoding_needs(cluster, bucket):
+    bucket.put("original", os.urandom(8 * MIB), ContentEncoding="gzip")
+    run("cp", "-a", bucket.dir / "original", bucket.dir / "f")
+    tight = cluster.serve("proving", "--budget=48M")
+    stalled = [tight.begin("PUT", f"/{bucket.name}/{number}", bytes(MIB - 1), length=MIB) for number in range(44)]
+    wait_for(lambda: tight.metric("free_budget_bytes") == 4 * MIB)
+    answer = bucket.through(tight.client()).get_object(Key="f", Range=f"bytes=0-{4 * MIB - 1}")
+    assert (answer["ContentEncoding"], len(answer["Body"].read())) == ("gzip", 4 * MIB)
+    # None of these had to time out first.
+    for upload in stalled:
+        upload.send(b"x")
+        assert outcome(upload) == b""
+    cluster.kill("proving")
+
+
+@pytest.mark.parametrize("is_growing", [False, True])
+def test_a_large_file_that_had_an_encoding_can_be_read_while_a_mount_writes(bucket, is_growing):
+    def read():
+        for _ in range(5):
+            answers = [bucket.head_object(Key="log"), bucket.get_object(Key="log", Range="bytes=0-9")]
+            assert [it.get("ContentEncoding") for it in answers] == [None, None]
+
+    bucket.put("log", os.urandom(16 * MIB), ContentEncoding="gzip")
+    with open(bucket.dir / "log", "ab" if is_growing else "r+b", buffering=0) as log:
+        reader = None
+        while not (reader and reader.done()):
+            log.write(b"a line\n")
+            os.fsync(log.fileno())
+            reader = reader or ThreadPoolExecutor().submit(read)
+    reader.result()
 
 
 def test_only_a_file_from_a_mount_gets_its_type_from_its_name(gateway, bucket):

@@ -197,6 +197,7 @@ async fn assemble(
     {
         headers.set(PART_SIZE_HEADER, parts[0].size.to_string());
     }
+    headers.note_size(size);
     composite.finish(expected, Some(digest.parts), &mut headers)?;
     let has_checksum = combiner.map_or(Ok(true), |combiner| combiner.finish(expected, &mut headers))?;
     if call.header("x-amz-mp-object-size").is_some_and(|it| it != size.to_string()) {

@@ -1,6 +1,7 @@
 //! The MD5 of a file from a mount, which its ETag does not show. Sync tools that find no hash compare only sizes.
 
 use std::num::NonZeroU64;
+use std::ops::Range;
 
 use base64_simd::STANDARD as BASE64;
 use futures_util::TryStreamExt as _;
@@ -11,7 +12,7 @@ use super::multipart::PART_SIZE_HEADER;
 use super::payload::to_digest;
 use crate::error::{Error, Result};
 use crate::headers::{ENCODING, Headers, USER_PREFIX};
-use crate::store::{Bucket, Hashed, Key, MAX_ATTEMPTS, Object, WRITE_PIECE_BYTES};
+use crate::store::{Bucket, Content, Hashed, Key, MAX_ATTEMPTS, Object, WRITE_PIECE_BYTES};
 
 /// A larger file is read for its hash only for the sync tools, because most clients send a HEAD before they read a range.
 const MAX_HASHED_BYTES: u64 = 4 << 20;
@@ -29,7 +30,13 @@ fn doubtful_encoding(object: &Object) -> Option<String> {
     if object.attr.digest.is_some() || object.headers.get(ENCODING).is_some() {
         return None;
     }
-    Headers::decode(&object.xattr).0.remove(ENCODING)
+    let stored = Headers::decode(&object.xattr);
+    if stored.may_have_size(object.attr.size) { stored.get(ENCODING).map(str::to_owned) } else { None }
+}
+
+/// Returns true if a file was written between two looks.
+fn was_written(before: &Attr, after: &Attr) -> bool {
+    before.ino == after.ino && before.tag() != after.tag()
 }
 
 /// The digest that an upload in parts of one size gives to a content.
@@ -118,13 +125,11 @@ pub(super) async fn add_hash(bucket: &Bucket, key: Key<'_>, mut object: Object) 
         if let Some(hashed) = hash_of(bucket, key, &object).await? {
             return Ok(with_hash(object, hashed));
         }
-        object = bucket.find(key).await?;
+        let before = std::mem::replace(&mut object, bucket.find(key).await?).attr;
         let is_large = object.attr.size > MAX_HASHED_BYTES;
-        if object.attr.digest.is_some() || is_large && doubtful_encoding(&object).is_none() {
+        let needs_proof = doubtful_encoding(&object).is_some() && !was_written(&before, &object.attr);
+        if object.attr.digest.is_some() || is_large && !needs_proof {
             return Ok(object);
-        }
-        if is_large {
-            break;
         }
     }
     Err(Error::changing())
@@ -141,12 +146,28 @@ fn with_hash(mut object: Object, Hashed { md5, stamp }: Hashed) -> Object {
     object
 }
 
-/// Gives an object the encoding with which its content was stored.
-pub(super) async fn recover_encoding(bucket: &Bucket, key: Key<'_>, object: &mut Object) -> Result<()> {
-    let Some(encoding) = doubtful_encoding(object) else { return Ok(()) };
-    let hashed = Box::pin(hash_of(bucket, key, object)).await?.ok_or_else(Error::changing)?;
-    if Headers::decode(&object.xattr).has_stamp(hashed.stamp) {
-        object.headers.set(ENCODING, encoding);
+/// Does as [`Bucket::get`], and gives the object the encoding with which its content was stored.
+pub(super) async fn get_with_encoding(
+    bucket: &Bucket,
+    key: Key<'_>,
+    choose: &(dyn Fn(u64) -> Range<u64> + Sync),
+) -> Result<(Object, Content)> {
+    let mut before = None;
+    for _ in 0..MAX_ATTEMPTS {
+        let (mut object, content) = bucket.get(key, choose).await?;
+        let Some(encoding) = doubtful_encoding(&object) else { return Ok((object, content)) };
+        if let Some(hashed) = bucket.known_hash(&object.attr) {
+            if Headers::decode(&object.xattr).has_stamp(hashed.stamp) {
+                object.headers.set(ENCODING, encoding);
+            }
+            return Ok((object, content));
+        }
+        if before.replace(object.attr).is_some_and(|before| was_written(&before, &object.attr)) {
+            return Ok((object, content));
+        }
+        // The hash needs a share of the memory, as the content has.
+        drop(content);
+        Box::pin(hash_of(bucket, key, &object)).await?;
     }
-    Ok(())
+    Err(Error::changing())
 }

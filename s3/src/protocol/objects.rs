@@ -34,6 +34,7 @@ pub(super) async fn put_object(call: &mut Call, input: PutObjectInput) -> Result
     let condition = conditions::of_change(call, &bucket, key).await?;
     let mut headers = call.object_headers()?;
     let payload = Payload::new(call, input.body)?;
+    headers.note_size(payload.length);
     let mut draft = bucket.draft(key, payload.length).await?;
     let digest = payload.receive(&mut draft, &bucket.store.memory, &mut headers).await?;
     let made = bucket.put(key, draft, (digest, &headers), condition).await?;
@@ -124,15 +125,14 @@ pub(super) async fn get_object(call: &mut Call, input: GetObjectInput) -> Result
         Some(number) => part_of(&Box::pin(bucket.find(key)).await?, number)?.0,
         None => input.range,
     };
-    let (mut object, content) = loop {
-        let found = bucket.get(key, &|size| chosen(range, size).unwrap_or_default()).await?;
+    let (object, content) = loop {
+        let found = hashes::get_with_encoding(&bucket, key, &|size| chosen(range, size).unwrap_or_default()).await?;
         // A browser that resumes a download gets the whole object, if that is another one now.
         let is_other = call.header("if-range").is_some_and(|etag| conditions::parse_etag(etag) != found.0.attr.tag());
         if range.take_if(|_| is_other && input.part_number.is_none()).is_none() {
             break found;
         }
     };
-    hashes::recover_encoding(&bucket, key, &mut object).await?;
     describe(call, &input.key, &object, range, input.part_number)?;
     let body = match content {
         Content::Whole(data) => Body::from(data),
@@ -180,8 +180,7 @@ pub(super) async fn open_source(call: &Call, source: &CopySource, range: Option<
     check_version(version_id.as_deref())?;
     let bucket = call.buckets.get(bucket)?;
     let key = Key::to_read(name)?;
-    let mut found = bucket.get(key, &|size| chosen(range, size).unwrap_or_default()).await?;
-    hashes::recover_encoding(&bucket, key, &mut found.0).await?;
+    let mut found = hashes::get_with_encoding(&bucket, key, &|size| chosen(range, size).unwrap_or_default()).await?;
     if let Some(by_name) = type_by_name(name, &found.0) {
         found.0.headers.set("content-type", by_name);
     }
@@ -220,6 +219,7 @@ pub(super) async fn copy_object(call: &mut Call, input: CopyObjectInput) -> Resu
     }
     let algorithm =
         call.header(ALGORITHM_HEADER).map(Algorithm::parse).transpose()?.or(Algorithm::stored_in(&source.headers));
+    headers.note_size(source.attr.size);
     let mut draft = bucket.draft(key, source.attr.size).await?;
     call.begin_copy();
     let digest = payload::copy(content, &mut draft, algorithm, &mut headers).await?;

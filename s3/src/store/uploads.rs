@@ -48,7 +48,9 @@ fn is_id(text: &str) -> bool {
 }
 
 fn key_in(headers: &Headers) -> Option<String> {
-    Some(percent_decode_str(headers.get(KEY_HEADER).or(headers.get(SLOTS_KEY_HEADER))?).decode_utf8().ok()?.into_owned())
+    Some(
+        percent_decode_str(headers.get(KEY_HEADER).or(headers.get(SLOTS_KEY_HEADER))?).decode_utf8().ok()?.into_owned(),
+    )
 }
 
 fn named_object(entry: DirEntry) -> Option<(String, Object)> {
