@@ -3,19 +3,29 @@
 use pando_client::Errno;
 use pando_client::internal::expiry;
 use pando_cluster_map::Feature;
-use pando_proto::mds::{AgeRule, AgeRules, Expiry, SetExpiryRequest};
+use pando_proto::mds::{AgeRule, AgeRules, Expiry, GetExpiryResponse, SetExpiryRequest};
 
 use super::Bucket;
 use crate::error::{Code, Result};
 
 impl Bucket {
-    /// Returns the rule of the bucket's directory. It is empty if there is none.
-    pub async fn expiry(&self) -> Result<Expiry> {
+    async fn expiry_state(&self) -> Result<GetExpiryResponse> {
         self.head().await?;
         if !self.client.map().supports(Feature::Expiry) {
-            return Ok(Expiry::default());
+            return Ok(GetExpiryResponse::default());
         }
-        Ok(expiry::read(&self.client, &self.dir).await?.expiry.map(|rule| *rule).unwrap_or_default())
+        Ok(expiry::read(&self.client, &self.dir).await?)
+    }
+
+    /// Returns the rule of the bucket's directory. It is empty if there is none.
+    pub async fn expiry(&self) -> Result<Expiry> {
+        Ok(*self.expiry_state().await?.expiry.unwrap_or_default())
+    }
+
+    /// Does as [`expiry`](Self::expiry), but a rule that may remove nothing now is empty too.
+    pub(super) async fn expiry_in_force(&self) -> Result<Expiry> {
+        let state = self.expiry_state().await?;
+        Ok(if state.obstacle.is_empty() { *state.expiry.unwrap_or_default() } else { Expiry::default() })
     }
 
     /// Replaces the ages. A limit for the size stays, because S3 cannot show it.

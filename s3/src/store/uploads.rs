@@ -251,7 +251,7 @@ impl Bucket {
     }
 
     async fn expire_in(&self, uploads: &str, idle_age: Duration) -> Result<()> {
-        let rule = self.expiry().await?;
+        let rule = self.expiry_in_force().await?;
         let map = self.client.map();
         let has_age = |start: i64, age: Duration| {
             let end = start.saturating_add(age.as_nanos().try_into().unwrap_or(i64::MAX));
