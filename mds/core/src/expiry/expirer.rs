@@ -33,6 +33,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 const LOOK_INTERVAL_PER_RULE: Duration = Duration::from_millis(5);
 /// The pause after a failure, and after a look that has found the tree unchanged.
 const PAUSE: Duration = Duration::from_secs(1);
+/// A file that was open or had changed is listed again after this time at the latest.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// The name of the remover in a trash.
 const PROGRAM: &[u8] = b"expiry";
 
@@ -58,7 +60,7 @@ struct Listed {
     shape: Vec<(SubtreeId, u64, bool)>,
     /// The change marks at the start of the walk, unless a later one has to look at some file again.
     marks: Option<Vec<u64>>,
-    /// The time from which a file may be due that has arrived since.
+    /// The time from which a file may be due that is in no queue.
     expires_at: Duration,
 }
 
@@ -335,6 +337,7 @@ impl Expirer {
             let Err(error) = result else { continue };
             // A file that was only open leaves no change mark.
             self.listed.marks = None;
+            self.listed.expires_at = self.listed.expires_at.min(now + RECHECK_INTERVAL);
             if error.is_retryable() {
                 self.listed.add(&self.rule, file);
                 failure = Some(error);

@@ -311,6 +311,24 @@ fn r164_an_unchanged_tree_with_nothing_due_is_not_listed_again() {
 }
 
 #[test]
+fn r164_a_file_that_was_open_when_it_was_due_does_not_stay_for_another_age() {
+    let mut forest = planted(64 << 20);
+    forest.write_plain("f", 10);
+    forest.set_expiry(ROOT_SUBTREE, Some(aged("", 700)));
+    let flags = OpenFlag::Read as u32;
+    forest
+        .open_handle(1, 0, OpenRequest { target: crate::rig::at("f"), handle: 1, flags, ..Default::default() })
+        .unwrap();
+    forest.model.open(forest.now, 0, (1, 1), "f", (true, false, false, false, false), 0).unwrap();
+    forest.expire_after(710);
+    assert_eq!(forest.files(), ["f"]);
+    forest.close(1, 1).unwrap();
+    forest.expiry.rest += Duration::from_secs(600);
+    forest.expire_after(1);
+    assert!(forest.files().is_empty());
+}
+
+#[test]
 fn r164_a_file_stays_if_it_or_its_directory_has_changed_since_the_listing() {
     let mut forest = planted(64 << 20);
     for path in ["a/written", "a/untouched", "b/moved"] {
