@@ -27,7 +27,7 @@ enum LastComponent {
     Created,
     /// The operation concerns the name, which belongs to this subtree.
     Name,
-    /// As `Name`, but the path also ends at a missing directory.
+    /// The path ends as with `Name`, or earlier at a missing directory.
     FirstMissing,
 }
 

@@ -78,7 +78,8 @@ pub(super) fn is_public(dir: &Attr) -> bool {
 impl Facts {
     /// Returns true if two directories let the same users in. Owners and groups matter unless that is everybody.
     pub(super) fn has_same_permissions(&self, other: &Self) -> bool {
-        let (one, another) = (&self.attr, &other.attr);
+        let one = &self.attr;
+        let another = &other.attr;
         let has_same_modes = (one.mode, one.mode_with_acl) == (another.mode, another.mode_with_acl);
         has_same_modes
             && self.acls == other.acls

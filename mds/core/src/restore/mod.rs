@@ -63,7 +63,7 @@ pub enum Stop {
 pub enum Omission {
     /// Its removal was no part of the deletion, or a later entry of another kind has its path.
     Separate,
-    /// It was removed too long before the deletion.
+    /// The name was removed too long before the deletion.
     Older,
     /// The user may not read it.
     Forbidden,
@@ -73,7 +73,7 @@ pub enum Omission {
     TooDeep,
     /// A put or a rename has given its name to another file.
     Replaced,
-    /// It is a directory that cannot join the later one with its path, because of the permissions of it, or of one between.
+    /// The directory cannot join the later one with its path, because its permissions differ, or those of one between.
     OtherPermissions,
 }
 

@@ -11,7 +11,7 @@ const MAX_ANCHORS: usize = 4;
 /// The entries of one directory that a restore considers.
 #[derive(Default)]
 pub(super) struct Chosen {
-    /// Those of the deletion.
+    /// The entries that belong to the deletion.
     pub entries: Vec<Entry>,
     /// The others that are worth a note.
     pub left_out: Vec<(Entry, Omission)>,
