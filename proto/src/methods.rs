@@ -181,6 +181,8 @@ const RULES: &[Rule] = &[
             "SummarizeTree",
             "ListTree",
             "ReadTrash",
+            "GetExpiry",
+            "SetExpiry",
             "ChangeClone",
         ],
         roles: USERS_OF_FILES,
