@@ -141,9 +141,10 @@ fn r92_removals_guess_exclusive_leases_only_where_nobody_reads() {
     });
 }
 
-/// Returns all attributes of a path, as a mount has them.
+/// Returns all attributes of a path, as a mount has them. Only the rank knows the time at which a late log has arrived (R165).
 async fn attributes(mount: &Mount, path: &str) -> String {
-    format!("{:?}", mount.with_inode(path, async |inode| inode.metadata().await).await.unwrap().value.as_proto())
+    let found = mount.with_inode(path, async |inode| inode.metadata().await).await.unwrap().value;
+    format!("{:?}", pando_proto::mds::Attr { received_at: 0, ..*found.as_proto() })
 }
 
 #[test]

@@ -275,7 +275,7 @@ fn operations(target: &Target, own: &Target, builds: u64) -> Vec<(Op, bool)> {
         op!(Lock, LockRequest, lock: Some(lock)),
         op!(ChangeSnapshot, ChangeSnapshotRequest, change: Some(mds::change_snapshot_request::Change::Remove("v1".into()))),
         Op::SetExpiry(
-            mds::SetExpiryRequest { target: Some(target.clone()), max_bytes: Some(1), ..Default::default() }.into(),
+            mds::SetExpiryRequest { target: Some(target.clone()), max_bytes: Some(0), ..Default::default() }.into(),
         ),
         op!(Lend, LendRequest),
         op!(Unshare, UnshareRequest),
@@ -336,6 +336,8 @@ async fn r74_no_operation_of_a_modified_client_shows_or_changes_a_foreign_file()
                     }
                     for answer in answers {
                         let is_right = match errno_of(&answer) {
+                            // The link leads to the user's own directory.
+                            None if matches!(&answer, Answer::SetExpiry(set) if set.ino == builds) => dir == "data",
                             None => dir == "data" && !is_change,
                             // A request that is wrong in itself shows nothing.
                             Some(errno) => dir == "data" || [Errno::EACCES, Errno::EINVAL].contains(&errno),
