@@ -161,6 +161,11 @@ impl Forest {
         self.check(step, Op::PutFile(request(step, to, content).into()), |forest| {
             let mut model = forest.model.clone();
             let new = model.put(forest.now, 0, to, None)?;
+            let source = model.find(0, from_dir, false)?;
+            // The owner says EXDEV only if it can read the directory of another subtree, and `check` accepts that.
+            if forest.subtree_of(source) != forest.subtree_of(model.node(new).parent) {
+                return Err(Errno::ESTALE);
+            }
             let has_writer = model.handles.values().any(|open| open.id == id && open.write);
             if is_stale || has_writer || model.node(id).nlink > 1 {
                 return Err(Errno::EBUSY);
@@ -168,7 +173,6 @@ impl Forest {
             // The file takes the place and the attributes of the new one.
             let fresh = model.nodes.remove(&new).unwrap();
             *model.edit(fresh.parent).names.values_mut().find(|it| **it == new).unwrap() = id;
-            let source = model.find(0, from_dir, false)?;
             let source = model.edit(source);
             source.names.remove(name);
             (source.mtime, source.ctime) = (forest.now, forest.now);
