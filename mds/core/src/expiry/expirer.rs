@@ -147,7 +147,8 @@ impl Expirer {
 
     /// Returns the next operations. If there are none, the caller asks again after a moment.
     pub fn next_round(&mut self, map: &ClusterMap, now: Moment) -> Round {
-        if self.awaits_retry(now) || expiry::obstacle(map, self.top, &self.rule).is_some() {
+        let is_gone = !map.subtrees.contains_key(&self.top);
+        if is_gone || self.awaits_retry(now) || expiry::obstacle(map, self.top, &self.rule).is_some() {
             return Round::new();
         }
         let is_due = |order| is_due(map, now, order);
