@@ -14,6 +14,7 @@ use super::remove::{drop_link, drop_name};
 use super::write_file::check_limit;
 use super::{condition, xattr};
 use crate::cross_subtree::check::check_victim;
+use crate::cross_subtree::plan::load_target;
 use crate::data::check_writable;
 use crate::inode::{
     Dentry, Inode, S_ISGID, S_ISUID, attr, is_dir, is_file, is_primary, set_name, touch, touch_content,
@@ -152,8 +153,9 @@ fn move_file(
     }
     who.check(&dir_inode, WRITE | EXECUTE)?;
     let busy = || Error::explained(Errno::EBUSY, "the file has changed, or has a writer or a further name".to_owned());
-    let ino = view.lookup(dir, &dir_inode, &source.name)?.ok_or_else(busy)?.ino;
-    let inode = view.child(ino)?;
+    let dentry = view.lookup(dir, &dir_inode, &source.name)?.ok_or_else(busy)?;
+    let ino = dentry.ino;
+    let inode = load_target(view, dentry)?;
     let is_alone = is_file(&inode) && inode.nlink == 1 && is_primary(&inode, dir, &source.name);
     if !is_alone || may_be_written(view, ino, &inode) || source.tag != Some(attr(ino, &inode).tag()) {
         return Err(busy().into());

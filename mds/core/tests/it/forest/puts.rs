@@ -6,10 +6,10 @@ use pando_proto::mds::put_file_request::Content;
 use pando_proto::mds::*;
 
 use super::Forest;
-use super::random::Step;
+use super::random::{Step, planted};
 use crate::model::Node;
 use crate::random::{bytes_of, caller};
-use crate::rig::{R, W, at};
+use crate::rig::{R, W, at, link, unlink};
 
 const CLIENT: u64 = 1;
 const HANDLE: u64 = 10;
@@ -155,6 +155,12 @@ impl Forest {
         let [Some(dir), Some(file)] = [from_dir, from].map(|path| self.stat(path).and_then(|it| it.attr)) else {
             return;
         };
+        // A new owner learns of a handle by its next use. A write through one that it lacks ends the digest.
+        for (client, handle) in Vec::from_iter(self.model.handles.iter().filter(|(_, it)| it.id == id).map(|it| *it.0))
+        {
+            let _ = self
+                .run_held(client, handle, |handle, ino| Op::Read(ReadRequest { handle, ino, ..Default::default() }));
+        }
         let is_stale = step.b.is_multiple_of(5);
         let tag = Some(if is_stale { Digest::new(99, 0) } else { file.tag() });
         let content = Content::Moved(MovedFile { dir: dir.ino, name: name.to_owned().into(), tag });
@@ -182,5 +188,21 @@ impl Forest {
             forest.model = model;
             Ok(())
         });
+    }
+}
+
+#[test]
+fn r150_a_put_that_meets_the_inode_of_another_subtree_keeps_no_copy_of_it() {
+    let mut forest = planted(64 << 20);
+    forest.split("a", true);
+    forest.split("d", true);
+    forest.write_as_program("d/e", 0, b"data");
+    for name in ["a/g", "b/f"] {
+        forest.check(Step::default(), link("d/e", name), |it| it.model.link(it.now, 0, "d/e", name));
+    }
+    forest.put_moved_step(Step { b: 1, ..Step::default() }, "b/f", "g");
+    // The inode moves to another subtree with the first of these.
+    for name in ["d/e", "b/f"] {
+        assert!(forest.check(Step::default(), unlink(name), |it| it.model.unlink(it.now, 0, name)).is_some());
     }
 }
