@@ -68,9 +68,9 @@ impl Forest {
     /// Takes the names that the model has just removed. The nearest trash above their directories keeps them.
     pub fn note_removed_names(&mut self) {
         for removed in std::mem::take(&mut self.model.removed) {
-            // The directory may have gone with its last name.
+            // The directory may have gone with its last name. The model keeps an open one.
             let mut dir = removed.dir;
-            while !self.model.nodes.contains_key(&dir) {
+            while self.model.nodes.get(&dir).is_none_or(|node| node.nlink == 0) {
                 dir = self.model.last_directories[&dir];
             }
             let subtree = self.subtree_of(dir);
