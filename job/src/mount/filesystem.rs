@@ -383,7 +383,11 @@ impl Filesystem for JobFilesystem {
         let spin = self.spin_afterwards();
         let node = id(ino);
         let range = offset..offset.saturating_add(size.into());
-        let needed = match self.look(|tree| tree.base_read(node, &range)) {
+        let needed = self.look(|tree| {
+            tree.note_read(node);
+            tree.base_read(node, &range)
+        });
+        let needed = match needed {
             Ok(Some(needed)) => needed,
             Ok(None) => return data(reply)(complete_read(&self.job, node, &range, Bytes::new())),
             Err(errno) => return reply.error(errno),

@@ -15,8 +15,6 @@ pub(crate) struct Content {
     /// The lowest size that the file has had.
     pub base_size: u64,
     pub written: RangeSet<u64>,
-    /// The last change of the size was a write, as when a program streams a file.
-    pub is_streamed: bool,
     /// The blocks by their numbers. Their bytes outside of `written` have no meaning.
     blocks: BTreeMap<u64, Block>,
 }

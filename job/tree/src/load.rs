@@ -141,7 +141,7 @@ impl Loader {
         let (body, size) = match kind {
             FileKind::File => {
                 let base_stored_bytes = entry.size.saturating_sub(entry.hole_bytes);
-                (Body::File(FileBody { id: entry.content, base_stored_bytes, changed: None }), entry.size)
+                (Body::File(FileBody { id: entry.content, base_stored_bytes, ..FileBody::default() }), entry.size)
             }
             FileKind::Directory => (Body::Directory(Directory::new(dir)), DIRECTORY_BYTES),
             FileKind::Symlink => (Body::Symlink(entry.link_target[..].into()), entry.link_target.len() as u64),

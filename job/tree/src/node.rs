@@ -56,6 +56,8 @@ pub(crate) struct FileBody {
     pub base_stored_bytes: u64,
     /// Set by the first change of the bytes or of the size.
     pub changed: Option<Box<Content>>,
+    /// The kernel has read the file, or written a whole page of it. Without that, it has no page that a program could map.
+    pub has_had_pages: bool,
 }
 
 #[derive(Debug)]
@@ -106,6 +108,13 @@ impl Node {
             Body::File(file) => Ok(file.changed.get_or_insert_with(|| Box::new(Content::over(self.attributes.size)))),
             Body::Directory(_) => Err(Errno::EISDIR),
             _ => Err(Errno::EINVAL),
+        }
+    }
+
+    /// Notes that the kernel may keep a page of a file from now on.
+    pub fn note_pages(&mut self) {
+        if let Body::File(file) = &mut self.body {
+            file.has_had_pages = true;
         }
     }
 

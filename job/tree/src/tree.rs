@@ -15,6 +15,8 @@ use crate::xattrs::{self, XattrChange};
 
 /// The largest size of a file, as in the cluster.
 const MAX_FILE_BYTES: u64 = 1 << 50;
+/// The smallest page of any kernel.
+const MIN_PAGE_BYTES: usize = 4096;
 
 /// A user and a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,7 +208,6 @@ impl Tree {
         if let Some(size) = changes.size {
             check_size(size, 0)?;
             node.content_mut()?.truncate(blocks, size);
-            node.content_mut()?.is_streamed = false;
             node.attributes.size = size;
             node.attributes.mtime = now;
         }
@@ -267,11 +268,11 @@ impl Tree {
         node.touch_content(now);
         node.clear_privileges(clears_setuid);
         let written = node.content_mut()?.write(blocks, offset, data)?;
-        if written > 0 && offset + written as u64 > node.attributes.size {
-            // A program may write the last byte to give a file the size for its mapping.
-            let has_no_gap = offset <= node.attributes.size;
-            node.content_mut()?.is_streamed = has_no_gap;
-            node.attributes.size = offset + written as u64;
+        if written > 0 {
+            node.attributes.size = node.attributes.size.max(offset + written as u64);
+        }
+        if data.len() >= MIN_PAGE_BYTES {
+            node.note_pages();
         }
         Ok(written)
     }
@@ -284,14 +285,16 @@ impl Tree {
         if node.content_mut()?.write(blocks, offset, &data[..length])? < length { Err(Errno::ENOSPC) } else { Ok(()) }
     }
 
-    /// Returns true for a file that is likely to be mapped, and so to have pages that only the kernel knows. The kernel does not
-    /// say that. Most files that get a time were just streamed, and it would be slow to ask for the pages of each.
+    /// Notes that the kernel reads a file.
+    pub fn note_read(&mut self, id: NodeId) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.note_pages();
+        }
+    }
+
+    /// Returns true if a program may have changed a file through a mapping, which the kernel does not report at once.
     pub fn may_have_unwritten_pages(&self, id: NodeId) -> bool {
-        let is_mappable = |node: &Node| {
-            node.attributes.size > 0
-                && node.file().is_ok_and(|file| !file.changed.as_ref().is_some_and(|it| it.is_streamed))
-        };
-        self.node(id).is_ok_and(is_mappable)
+        self.node(id).and_then(Node::file).is_ok_and(|file| file.has_had_pages)
     }
 
     /// Does as fallocate(2), but reserves no room. With `extends`, the file grows to the end of the range.
@@ -305,7 +308,6 @@ impl Tree {
             node.content_mut()?.zero(blocks, range.clone())?;
         }
         if extends && range.end > node.attributes.size {
-            node.content_mut()?.is_streamed = false;
             node.attributes.size = range.end;
         }
         Ok(())

@@ -49,7 +49,8 @@ fn r160_a_time_outlasts_the_earlier_writes_of_a_mapping_and_no_later_one() {
     run(r#"start_cluster; make_base; cat >stamp.py <<'PYTHON'
 import mmap, os
 grow = {"cut": lambda fd: os.ftruncate(fd, 9), "allocated": lambda fd: os.posix_fallocate(fd, 0, 9),
-        "sought": lambda fd: os.pwrite(fd, b"x", 8), "file": lambda fd: None}
+        "sought": lambda fd: os.pwrite(fd, b"x", 8), "file": lambda fd: None,
+        "written": lambda fd: os.write(fd, bytes(9)), "whole pages": lambda fd: os.write(fd, bytes(8192))}
 for name, give_size in grow.items():
     fd = os.open(name, os.O_RDWR | os.O_CREAT)
     give_size(fd)
