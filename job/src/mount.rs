@@ -60,7 +60,7 @@ pub enum Audience {
     All,
     /// The user who mounts.
     Owner,
-    /// That user, and root. The top directory shows no permissions for others, because the kernel answers from its caches.
+    /// That user, and root. The mount checks each path through the top directory, which costs a request.
     OwnerAndRoot,
 }
 
@@ -211,7 +211,8 @@ impl LoadedJob {
         config.mount_options = kernel_options(options, shown_source, JOB_SUBTYPE);
         config.mount_options.push(MountOption::NoAtime);
         let kernel = Arc::new(OnceLock::new());
-        let filesystem = JobFilesystem::new(Arc::clone(self), Arc::clone(&kernel), audience == Audience::OwnerAndRoot);
+        let admitted_user = (audience == Audience::OwnerAndRoot).then(|| rustix::process::geteuid().as_raw());
+        let filesystem = JobFilesystem::new(Arc::clone(self), Arc::clone(&kernel), admitted_user);
         let place = at.to_owned();
         let mounting = move || Ok((Session::new(filesystem, &place, &config)?, MountPoint::new(place)));
         let mounted = joined(tokio::task::spawn_blocking(mounting).await);

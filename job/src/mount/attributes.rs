@@ -10,8 +10,6 @@ use pando_proto::mds::FileKind;
 use rustix::time::{ClockId, clock_gettime};
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
-/// The permissions that a hidden top directory does not show.
-const HIDDEN_BITS: u32 = 0o077;
 
 pub fn errno(errno: pando_proto::Errno) -> Errno {
     Errno::from_i32(errno.0)
@@ -39,10 +37,9 @@ pub fn file_type(kind: FileKind) -> FileType {
     file_kind_of(kind).map_or(FileType::RegularFile, convert::file_type)
 }
 
-/// Returns the attributes of an inode. With `hides_top`, only its owner may enter the top directory.
-pub fn of(tree: &Tree, id: NodeId, hides_top: bool) -> pando_job_tree::Result<FileAttr> {
+/// Returns the attributes of an inode.
+pub fn of(tree: &Tree, id: NodeId) -> pando_job_tree::Result<FileAttr> {
     let (found, stored_bytes) = tree.attributes(id)?;
-    let mode = if hides_top && id == NodeId::TOP { found.mode & !HIDDEN_BITS } else { found.mode };
     Ok(FileAttr {
         ino: INodeNo(id.0),
         size: found.size,
@@ -53,7 +50,7 @@ pub fn of(tree: &Tree, id: NodeId, hides_top: bool) -> pando_job_tree::Result<Fi
         ctime: time(found.ctime),
         crtime: UNIX_EPOCH,
         kind: file_type(found.kind),
-        perm: mode as u16,
+        perm: found.mode as u16,
         nlink: found.links,
         uid: found.uid,
         gid: found.gid,
@@ -61,12 +58,4 @@ pub fn of(tree: &Tree, id: NodeId, hides_top: bool) -> pando_job_tree::Result<Fi
         blksize: PREFERRED_IO_BYTES,
         flags: 0,
     })
-}
-
-/// Returns the mode that a chmod(2) stores. A call like `chmod -R u+w .` does not mean to remove the hidden permissions.
-pub fn stored_mode(tree: &Tree, id: NodeId, mode: u32, hides_top: bool) -> u32 {
-    match tree.attributes(id) {
-        Ok((found, _)) if hides_top && id == NodeId::TOP && mode & HIDDEN_BITS == 0 => mode | found.mode & HIDDEN_BITS,
-        _ => mode,
-    }
 }

@@ -53,7 +53,8 @@ pub struct JobFilesystem {
     runtime: Handle,
     kernel: Arc<OnceLock<Kernel>>,
     has_acls: bool,
-    hides_top: bool,
+    /// Set if only this user and root may enter the top directory.
+    admitted_user: Option<u32>,
     /// The kernel works without opens of files, and without those of directories.
     skips_opens: [bool; 2],
 }
@@ -71,8 +72,8 @@ fn entry(reply: ReplyEntry) -> impl FnOnce(Result<FileAttr>) {
     answer!(reply, |found| reply.entry(&FOR_EVER, &found, GENERATION))
 }
 
-fn attr(reply: ReplyAttr) -> impl FnOnce(Result<FileAttr>) {
-    answer!(reply, |found| reply.attr(&FOR_EVER, &found))
+fn attr(reply: ReplyAttr, lifetime: Duration) -> impl FnOnce(Result<FileAttr>) {
+    answer!(reply, |found| reply.attr(&lifetime, &found))
 }
 
 fn created(reply: ReplyCreate) -> impl FnOnce(Result<FileAttr>) {
@@ -81,9 +82,21 @@ fn created(reply: ReplyCreate) -> impl FnOnce(Result<FileAttr>) {
 
 impl JobFilesystem {
     /// The present runtime fetches the bytes of the base. The caller sets `kernel` before the session runs.
-    pub fn new(job: Arc<LoadedJob>, kernel: Arc<OnceLock<Kernel>>, hides_top: bool) -> Self {
+    pub fn new(job: Arc<LoadedJob>, kernel: Arc<OnceLock<Kernel>>, admitted_user: Option<u32>) -> Self {
         let has_acls = job.contents.as_ref().is_some_and(|contents| contents.has_acls());
-        Self { has_acls, job, runtime: Handle::current(), kernel, hides_top, skips_opens: [false; 2] }
+        Self { has_acls, job, runtime: Handle::current(), kernel, admitted_user, skips_opens: [false; 2] }
+    }
+
+    /// Returns the time for which the kernel may keep the attributes of an inode. It needs those of the top to check each
+    /// path through it. So if it keeps none, it asks in the name of each caller, and other users can be refused.
+    fn admit(&self, request: &Request, ino: INodeNo) -> Result<Duration> {
+        match self.admitted_user {
+            Some(user) if id(ino) == NodeId::TOP => {
+                let is_admitted = request.uid().is_some_and(|caller| caller == user || caller == 0);
+                if is_admitted { Ok(Duration::ZERO) } else { Err(Errno::EACCES) }
+            }
+            _ => Ok(FOR_EVER),
+        }
     }
 
     /// Returns a guard for a quick request, which a busy program follows with another one.
@@ -115,15 +128,15 @@ impl JobFilesystem {
     }
 
     /// Returns the attributes for a reply that gives the kernel a reference to the inode.
-    fn remembered(&self, tree: &mut Tree, node: NodeId) -> TreeResult<FileAttr> {
+    fn remembered(tree: &mut Tree, node: NodeId) -> TreeResult<FileAttr> {
         tree.remember(node);
-        attributes::of(tree, node, self.hides_top)
+        attributes::of(tree, node)
     }
 
     fn create_node(&self, dir: INodeNo, name: Option<&OsStr>, new: &NewNode<'_>) -> Result<FileAttr> {
         self.change(|tree, now| {
             let node = tree.create(id(dir), name.map(OsStr::as_bytes), new, now)?;
-            self.remembered(tree, node)
+            Self::remembered(tree, node)
         })
     }
 
@@ -186,19 +199,22 @@ impl Filesystem for JobFilesystem {
     fn lookup(&self, _: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let _spin = self.spin_afterwards();
         entry(reply)(self.look(|tree| match tree.lookup(id(dir), name.as_bytes())? {
-            Some(node) => self.remembered(tree, node),
+            Some(node) => Self::remembered(tree, node),
             None => Ok(ABSENT),
         }));
     }
 
-    fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
+    fn getattr(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         let _spin = self.spin_afterwards();
-        attr(reply)(self.look(|tree| attributes::of(tree, id(ino), self.hides_top)));
+        match self.admit(request, ino) {
+            Ok(lifetime) => attr(reply, lifetime)(self.look(|tree| attributes::of(tree, id(ino)))),
+            Err(errno) => reply.error(errno),
+        }
     }
 
     fn setattr(
         &self,
-        _: &Request,
+        request: &Request,
         ino: INodeNo,
         SetAttr { mode, uid, gid, size, atime, mtime, .. }: SetAttr,
         _: Option<FileHandle>,
@@ -206,20 +222,23 @@ impl Filesystem for JobFilesystem {
         reply: ReplyAttr,
     ) {
         let _spin = self.spin_afterwards();
-        let hides_top = self.hides_top;
+        let reply = match self.admit(request, ino) {
+            Ok(lifetime) => attr(reply, lifetime),
+            Err(errno) => return reply.error(errno),
+        };
         let change = move |tree: &mut Tree, now| {
-            let mode = mode.map(|mode| attributes::stored_mode(tree, id(ino), convert::mode(mode), hides_top));
+            let mode = mode.map(convert::mode);
             let [atime, mtime] = [atime, mtime].map(|time| time.map(|time| nanos(time, now)));
             tree.set_attributes(id(ino), &AttributeChanges { mode, uid, gid, size, atime, mtime, clears_setuid }, now)?;
-            attributes::of(tree, id(ino), hides_top)
+            attributes::of(tree, id(ino))
         };
         // During a change of the size, the kernel writes no pages.
         let sets_time = matches!(mtime, Some(TimeOrNow::SpecificTime(_))) && size.is_none();
         if sets_time && self.job.state.lock().tree.may_have_unwritten_pages(id(ino)) {
             // Their write would replace the time.
-            return self.after_write_back(ino, 0, move |job| attr(reply)(change_tree(job, change)));
+            return self.after_write_back(ino, 0, move |job| reply(change_tree(job, change)));
         }
-        attr(reply)(self.change(change));
+        reply(self.change(change));
     }
 
     fn readlink(&self, _: &Request, ino: INodeNo, reply: ReplyData) {
@@ -313,7 +332,7 @@ impl Filesystem for JobFilesystem {
         let _spin = self.spin_afterwards();
         entry(reply)(self.change(|tree, now| {
             tree.link(id(ino), id(dir), name.as_bytes(), now)?;
-            self.remembered(tree, id(ino))
+            Self::remembered(tree, id(ino))
         }));
     }
 
@@ -506,7 +525,7 @@ impl Filesystem for JobFilesystem {
             for entry in tree.list(id(dir), offset)? {
                 // The kernel ignores the attributes of `.` and `..`, and takes no reference to them.
                 let is_dot = matches!(entry.name, b"." | b"..");
-                let found = attributes::of(tree, if is_dot { id(dir) } else { entry.node }, self.hides_top)?;
+                let found = attributes::of(tree, if is_dot { id(dir) } else { entry.node })?;
                 let name = OsStr::from_bytes(entry.name);
                 let ino = INodeNo(entry.node.0);
                 if reply.add(entry.position, name, &FOR_EVER, &FileAttr { ino, ..found }, GENERATION) {

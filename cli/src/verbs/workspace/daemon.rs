@@ -85,11 +85,8 @@ async fn mount(job: &Job<'_>, at: &Path, options: &MountOptions) -> Result<JobMo
     let audience = if at.ancestors().skip(1).any(is_private) { Audience::All } else { Audience::OwnerAndRoot };
     if let Ok(mount) = job.mount(at, audience, options).await {
         if audience == Audience::OwnerAndRoot {
-            let cure = "for its real mode, open it below a directory that has the mode 700";
-            Printer.note(&format!(
-                "warning: to keep other users out, {} has the mode 700, and so has a copy of it: {cure}",
-                text_of(at)
-            ));
+            let cure = "for full speed, open it below a directory of yours that has the mode 700";
+            Printer.note(&format!("{}: each path costs a check that keeps other users out: {cure}", text_of(at)));
         }
         return Ok(mount);
     }
