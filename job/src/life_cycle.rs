@@ -164,9 +164,15 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// Mounts the tree.
-    pub async fn mount(&self, at: &Path, audience: Audience, options: &MountOptions) -> Result<JobMount, JobError> {
-        let mounted = self.tree.mount(at, &self.shown_source, audience, options).await;
+    /// Mounts the tree. In the table of mounts, its source ends with `tag`.
+    pub async fn mount(
+        &self,
+        at: &Path,
+        tag: &str,
+        audience: Audience,
+        options: &MountOptions,
+    ) -> Result<JobMount, JobError> {
+        let mounted = self.tree.mount(at, &format!("{}{tag}", self.shown_source), audience, options).await;
         mounted.map_err(|error| JobError::of_mount(error, &self.args.base))
     }
 

@@ -50,6 +50,11 @@ fn find(at: &Path) -> Option<MountEntry> {
     MountEntry::at(at).ok().flatten().filter(MountEntry::is_of_job)
 }
 
+/// Returns the mark for the value of `--job` in the table of mounts, which still has it when the daemon is dead or silent.
+fn tag_of(job_id: &str) -> String {
+    format!("#job-{:016x}", xxhash_rust::xxh3::xxh3_64(job_id.as_bytes()))
+}
+
 fn none_at(at: &Path) -> Failure {
     Failure::Local(format!("{}: no workspace is open here: `pando workspace ls` lists the open ones", text_of(at)))
 }
@@ -170,6 +175,10 @@ fn check_unused(entry: &MountEntry, args: &CloseArgs) -> Result<bool, Failure> {
 async fn close(session: &Session, args: &CloseArgs) -> Result<(), Failure> {
     let at = &args.at;
     let Some(entry) = find(at) else { return if args.force { Ok(()) } else { Err(none_at(at)) } };
+    if args.job.as_deref().is_some_and(|id| !entry.source.ends_with(&tag_of(id))) {
+        let text = "another job has replaced the workspace of this one: let the runner run one job at a time";
+        return Err(Failure::Local(format!("{}: {text}", text_of(at))));
+    }
     std::env::set_current_dir("/").map_err(|error| Failure::local("/", &error))?;
     let point = MountPoint::new(entry.point.clone());
     let detach = async || point.detach().await.map_err(|error| not_unmounted(at, &error));
@@ -181,10 +190,6 @@ async fn close(session: &Session, args: &CloseArgs) -> Result<(), Failure> {
             return if args.force { Ok(()) } else { Err(died(at, "it is unmounted now, so start the job again")) };
         }
     };
-    if args.job.is_some() && args.job != status.job {
-        let text = "another job has replaced the workspace of this one: let the runner run one job at a time";
-        return Err(Failure::Local(format!("{}: {text}", text_of(at))));
-    }
     let mut finish = Finish {
         has_succeeded: !args.force,
         promotes: args.promote,

@@ -77,7 +77,7 @@ async fn serve(session: &Session, job: Job<'_>) -> Result<(), Failure> {
     let site = Site { at: job.at, users: job.users, options: &job.options, command: &args.command };
     let local = while_front_lives(&job, start(session, &args.tree, site, args.promote)).await?;
     let serving = async {
-        let mut mount = local.mount(job.at, Audience::All, &job.options).await?;
+        let mut mount = local.mount(job.at, "", Audience::All, &job.options).await?;
         let own = |error| JobError::Local(format!("the namespaces of the job: {error}"));
         let number = if args.isolate { isolation::create() } else { pando_rpc::procfs::own_number() }.map_err(own)?;
         let processes = job.processes.in_namespace_of(number).map_err(own)?;

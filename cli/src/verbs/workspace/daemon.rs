@@ -78,19 +78,19 @@ fn is_private(dir: &Path) -> bool {
 }
 
 /// Mounts for this user and for root.
-async fn mount(job: &Job<'_>, at: &Path, options: &MountOptions) -> Result<JobMount, JobError> {
+async fn mount(job: &Job<'_>, at: &Path, tag: &str, options: &MountOptions) -> Result<JobMount, JobError> {
     if geteuid().is_root() {
-        return job.mount(at, Audience::Owner, options).await;
+        return job.mount(at, tag, Audience::Owner, options).await;
     }
     let audience = if at.ancestors().skip(1).any(is_private) { Audience::All } else { Audience::OwnerAndRoot };
-    if let Ok(mount) = job.mount(at, audience, options).await {
+    if let Ok(mount) = job.mount(at, tag, audience, options).await {
         if audience == Audience::OwnerAndRoot {
             let cure = "for full speed, open it below a directory of yours that has the mode 700";
             Printer.note(&format!("{}: each path costs a check that keeps other users out: {cure}", text_of(at)));
         }
         return Ok(mount);
     }
-    let mount = job.mount(at, Audience::Owner, options).await?;
+    let mount = job.mount(at, tag, Audience::Owner, options).await?;
     let cure = "add the line `user_allow_other` to /etc/fuse.conf";
     pando_rpc::complain!("pando: warning: root and its container engines cannot enter the workspace: {cure}");
     Ok(mount)
@@ -103,7 +103,6 @@ struct Daemon<'a> {
     mount: JobMount,
     listener: Listener,
     expire: Duration,
-    job_id: Option<String>,
     /// The changes and the bytes of the base that the job has read, at the last look; and the time of the last use.
     work: u64,
     used_at: Instant,
@@ -112,7 +111,8 @@ struct Daemon<'a> {
 impl<'a> Daemon<'a> {
     /// Mounts the tree, and tells `open` that.
     async fn start(job: &'a Job<'a>, args: &OpenArgs, at: &Path, options: &MountOptions) -> Result<Self, Failure> {
-        let mount = mount(job, at, options).await?;
+        let tag = args.job.as_deref().map(super::tag_of).unwrap_or_default();
+        let mount = mount(job, at, &tag, options).await?;
         let device = MountEntry::at(at).ok().flatten().unwrap_or_default().device.clone();
         let listener = match control::listen(&device) {
             Ok(listener) => listener,
@@ -121,16 +121,7 @@ impl<'a> Daemon<'a> {
                 return Err(Failure::local(at, &error));
             }
         };
-        let daemon = Self {
-            job,
-            device,
-            mount,
-            listener,
-            expire: args.expire,
-            job_id: args.job.clone(),
-            work: 0,
-            used_at: Instant::now(),
-        };
+        let daemon = Self { job, device, mount, listener, expire: args.expire, work: 0, used_at: Instant::now() };
         // Nobody would know of a workspace whose `open` was cancelled.
         if let Err(failure) = output::line(serde_json::json!(daemon.status()).to_string()) {
             daemon.mount.point().abort().await;
@@ -148,7 +139,6 @@ impl<'a> Daemon<'a> {
             pid: std::process::id(),
             expires_ns: nanos(SystemTime::now() + self.expire.saturating_sub(self.used_at.elapsed())),
             failure: self.job.check_base().err().map(|error| Printer.line_of(&error)),
-            job: self.job_id.clone(),
             is_best_effort: self.job.is_best_effort(),
         }
     }

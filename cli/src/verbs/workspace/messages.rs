@@ -19,8 +19,6 @@ pub struct Status {
     /// A workspace of release 0.6 does not send this.
     #[serde(default)]
     pub is_best_effort: bool,
-    /// The value of `--job`.
-    pub job: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

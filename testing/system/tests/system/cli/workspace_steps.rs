@@ -97,5 +97,10 @@ fn r160_a_job_closes_no_workspace_that_has_replaced_its_own() {
         pando workspace open /ci/base --at src --job 2; echo half >src/file
         for flag in --promote --force; do says 'another job has replaced' pando workspace close src --job 1 $flag; done
         [ "$(pando cat /ci/base/file)" = base ]; echo whole >src/file
-        pando workspace close src --job 2 --promote; [ "$(pando cat /ci/base/file)" = whole ]"#);
+        pando workspace close src --job 2 --promote; [ "$(pando cat /ci/base/file)" = whole ]
+        pid=$(pando --json workspace open /ci/base --at src --job 3 | jq .pid)
+        for signal in STOP KILL; do
+          kill -$signal $pid; says 'another job has replaced' pando workspace close src --job 2 --force; findmnt $here/src
+        done
+        pando workspace close src --job 3 --force; fails findmnt $here/src"#);
 }
