@@ -1,5 +1,7 @@
 //! The snapshots in the map, the subtrees that they cover, and the schedules (R104, R105).
 
+mod table;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use pando_proto::mds::SnapshotSchedule;
@@ -7,6 +9,7 @@ use pando_proto::mon::{self, Cover, ScheduleState, Snapshot, WantedIndex};
 use pando_proto::snapshots::number_in;
 use pando_proto::{ClientId, Errno, Error, SubtreeId};
 
+pub use self::table::{SnapshotList, SnapshotTable};
 use crate::ClusterMap;
 
 /// The largest number of open snapshots of one directory, and of all snapshots in the map.
@@ -35,7 +38,7 @@ pub struct Snapshots {
     /// The number of the last cut, whether it has made a snapshot or not.
     pub last_number: u32,
     /// All snapshots that are not forgotten.
-    pub by_number: BTreeMap<u32, Snapshot>,
+    pub by_number: SnapshotTable,
     /// The covers of the subtrees that have any.
     pub covers: BTreeMap<SubtreeId, Covers>,
     /// The schedules.
@@ -97,6 +100,17 @@ impl Snapshots {
     }
 }
 
+/// Returns the [watched snapshots](ClusterMap::watched_snapshots) of a map. All callers share one list, unless the session of
+/// a holder has just ended.
+pub fn list_watched(map: &ClusterMap) -> SnapshotList {
+    match map.snapshots.as_ref().map(|snapshots| snapshots.by_number.indexes()) {
+        Some(indexes) if indexes.holders_of_watched.iter().all(|holder| map.session_is_live(ClientId(*holder))) => {
+            SnapshotList::clone(&indexes.watched)
+        }
+        _ => map.watched_snapshots().map(|snapshot| (snapshot.subtree, snapshot.number)).collect(),
+    }
+}
+
 impl ClusterMap {
     /// Returns the number of the last cut.
     pub fn last_cut(&self) -> u32 {
@@ -125,7 +139,7 @@ impl ClusterMap {
 
     /// Returns the watched snapshots of a subtree that all jobs share, oldest first.
     pub fn snapshots_for_jobs(&self, subtree: SubtreeId) -> impl DoubleEndedIterator<Item = &Snapshot> {
-        self.watched_snapshots().filter(move |snapshot| snapshot.subtree == subtree.0 && snapshot.holder == 0)
+        self.snapshots_of(subtree).filter(|snapshot| snapshot.watched_until > 0 && snapshot.holder == 0)
     }
 
     /// Returns true if a snapshot may be read and cloned. All others are closed for ever.
@@ -145,7 +159,8 @@ impl ClusterMap {
 
     /// Returns the open snapshots of the root of a subtree, oldest first.
     pub fn snapshots_of(&self, subtree: SubtreeId) -> impl DoubleEndedIterator<Item = &Snapshot> {
-        self.all_snapshots().filter(move |snapshot| snapshot.subtree == subtree.0 && self.is_open(snapshot))
+        let own = self.snapshots.iter().flat_map(move |snapshots| snapshots.by_number.of_subtree(subtree.0));
+        own.filter(|snapshot| self.is_open(snapshot))
     }
 
     /// Returns an open snapshot of the root of a subtree, by its name or by `@` and its number.

@@ -39,6 +39,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
+use pando_cluster_map::snapshots::{SnapshotList, list_watched};
 use pando_proto::generation::{vintage_of, with_vintage};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
@@ -83,7 +84,7 @@ pub struct Coverage {
     /// The subtrees whose snapshots may read records of this one, each with the highest such snapshot.
     pub covers: Vec<(u64, u32)>,
     /// The watched snapshots of all subtrees, each with its subtree (R129).
-    pub watched: Vec<(u64, u32)>,
+    pub watched: SnapshotList,
     /// The root directory shows `.snapshots`.
     pub shows_snapshots: bool,
 }
@@ -104,7 +105,7 @@ impl Coverage {
             stamp: map.last_cut(),
             newest: map.all_snapshots().next_back().map_or(0, |snapshot| snapshot.number),
             covers,
-            watched: map.watched_snapshots().map(|snapshot| (snapshot.subtree, snapshot.number)).collect(),
+            watched: list_watched(map),
             shows_snapshots: has_snapshots || map.schedule_of(subtree).is_some(),
         }
     }

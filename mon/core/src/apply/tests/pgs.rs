@@ -333,7 +333,7 @@ fn r114_all_snapshots_cover_the_root_subtree_before_it_adopts_a_directory() {
     step(&mut map, &register_rank(0, 1)).unwrap();
     map.feature_level = crate::FEATURE_LEVEL;
     let snapshot = |(number, subtree)| (number, Snapshot { number, subtree, ..Snapshot::default() });
-    let by_number = [(1, 7), (2, 8), (3, 7)].map(snapshot).into();
+    let by_number = [(1, 7), (2, 8), (3, 7)].map(snapshot).into_iter().collect();
     map.snapshots = Some(crate::snapshots::Snapshots { last_number: 3, by_number, ..Default::default() }.into());
     let epoch = map.root_subtree().unwrap().epoch;
     let report = Command::ReportCheck(ReportCheckRequest { loss_number: 0, event: CheckEvent::Adopting.into() });

@@ -126,7 +126,8 @@ fn r120_a_team_leaves_as_many_snapshots_as_it_takes() {
     let snapshots = std::sync::Arc::make_mut(map.snapshots.as_mut().unwrap());
     snapshots.last_number = MAX_SNAPSHOTS as u32 / 2 - 1;
     for number in 2..=snapshots.last_number {
-        snapshots.by_number.insert(number, Snapshot { number, ..snapshots.by_number[&first].clone() });
+        let copy = Snapshot { number, ..snapshots.by_number[&first].clone() };
+        snapshots.by_number.insert(number, copy);
     }
     take(&mut map, one).unwrap();
     assert_eq!(map.check_scheduled_snapshot(one).unwrap_err().errno, Errno::EDQUOT);
