@@ -9,6 +9,7 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
 use pando_client::{Client, Errno, Metadata};
+use pando_proto::JOBS_PREFIX;
 use pando_proto::snapshots::DIRECTORY;
 
 use crate::args::TreeArgs;
@@ -16,8 +17,6 @@ use crate::error::JobError;
 
 /// The bytes of the base's name that the name of the clone has.
 const MAX_NAME_PART: usize = 200;
-/// The beginning of the name of a user's private directory.
-const PRIVATE_PREFIX: &str = ".pando-jobs-";
 /// The names that are tried for a clone or for a private directory, if other entries have them.
 pub const MAX_NAMES: u32 = 100;
 /// The directories above a path that are looked at.
@@ -107,7 +106,7 @@ impl Place {
         let uid = pando_client::internal::uid_of(client);
         let mut number = 0;
         loop {
-            let path = self.parent.join(numbered(format!("{PRIVATE_PREFIX}{uid}").as_bytes(), number));
+            let path = self.parent.join(numbered(format!("{JOBS_PREFIX}{uid}").as_bytes(), number));
             let taken = match client.create_dir_with_mode(&path, 0o700).await {
                 Err(error) if error.errno() == Errno::EEXIST => error,
                 created => return created.map(|_| path),

@@ -34,7 +34,10 @@ pub mod usage;
 
 pub use error::{Errno, Error, Reason};
 pub use ids::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, RequestId, ShardId, SubtreeId};
-pub use name::{MAX_NAME_BYTES, UPLOADS_PREFIX, holds_uploads, is_file_name, shown, shown_end, without_escapes};
+pub use name::{
+    JOBS_PREFIX, MAX_NAME_BYTES, PREFETCH_PREFIX, UPLOADS_PREFIX, holds_uploads, is_file_name, shown, shown_end,
+    without_escapes,
+};
 
 pub use packages::{mds::v1 as mds, mon::v1 as mon, osd::v1 as osd};
 pub use sparse::SparseObjects;

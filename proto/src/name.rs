@@ -8,6 +8,11 @@ pub const MAX_NAME_BYTES: usize = 255;
 /// The start of the name of each user's directory for S3 uploads (R150).
 pub const UPLOADS_PREFIX: &str = ".pando-s3";
 
+/// The starts of the names of each user's private directories for the clones of jobs, and for their prefetch files (R161).
+pub const JOBS_PREFIX: &str = ".pando-jobs-";
+/// See [`JOBS_PREFIX`].
+pub const PREFETCH_PREFIX: &str = ".pando-prefetch-";
+
 /// True for the name of a directory in which S3 gateways keep the parts of uploads.
 pub fn holds_uploads(name: &[u8]) -> bool {
     let uid = name.strip_prefix(UPLOADS_PREFIX.as_bytes()).and_then(|rest| rest.strip_prefix(b"-"));

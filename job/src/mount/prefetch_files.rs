@@ -13,12 +13,12 @@ use pando_client::internal::uid_of;
 use pando_client::{Client, DirEntry, Errno, Metadata, OpenOptions, PutOptions, ReadDirOptions, Result};
 use pando_job_tree::Prefetched;
 use pando_job_tree::prefetch::{HEADER_BYTES, NextFile};
+use pando_proto::PREFETCH_PREFIX;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::contents::BaseContents;
 
-const DIRECTORY_PREFIX: &str = ".pando-prefetch-";
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 /// The size of one read or write, and the number of those that are under way.
@@ -60,7 +60,7 @@ impl PrefetchFiles {
 
     fn directory(&self, base: &Path) -> Option<PathBuf> {
         // The last name may be a symlink from a directory with other rights, so only the cluster knows the parent.
-        base.parent().map(|_| base.join(format!("../{DIRECTORY_PREFIX}{}", uid_of(&self.client))))
+        base.parent().map(|_| base.join(format!("../{PREFETCH_PREFIX}{}", uid_of(&self.client))))
     }
 
     fn own_name(&self, base: &Path) -> String {

@@ -1,7 +1,7 @@
 //! The rules for keys and for the names of buckets. They keep each path inside its bucket.
 
 use pando_proto::snapshots::DIRECTORY as SNAPSHOTS;
-use pando_proto::{MAX_NAME_BYTES, UPLOADS_PREFIX};
+use pando_proto::{JOBS_PREFIX, MAX_NAME_BYTES, PREFETCH_PREFIX, UPLOADS_PREFIX};
 
 use crate::error::{Code, Result};
 
@@ -15,7 +15,7 @@ pub(super) const TEMPORARY_PREFIX: &str = ".pando-put-";
 pub(crate) struct Key<'a>(pub(super) &'a str);
 
 fn is_internal(name: &str) -> bool {
-    name.starts_with(UPLOADS_PREFIX) || name.starts_with(TEMPORARY_PREFIX)
+    [UPLOADS_PREFIX, TEMPORARY_PREFIX, JOBS_PREFIX, PREFETCH_PREFIX].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Returns true for a name that no listing shows.
@@ -54,8 +54,9 @@ impl<'a> Key<'a> {
                     .because("a key is a path: it has no leading or double slash, no NUL, and no name `.` or `..`"));
             }
             if is_internal(name) {
-                return Err(Code::AccessDenied
-                    .because("Pando uses the names `.pando-s3*` and `.pando-put-*`: choose another key"));
+                return Err(Code::AccessDenied.because(
+                    "Pando uses the names `.pando-s3*`, `.pando-put-*`, `.pando-jobs-*` and `.pando-prefetch-*`: choose another key",
+                ));
             }
         }
         Ok(Self(text))
