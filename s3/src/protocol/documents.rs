@@ -88,6 +88,9 @@ impl Document {
         if operation == "PutBucketLifecycleConfiguration" && has_stray_text(&String::from_utf8_lossy(&body)) {
             return Err(Code::MalformedXML.because("a filter has text outside of its elements: put it into <Prefix>"));
         }
+        if operation == "PutBucketLifecycleConfiguration" && has_odd_days(&String::from_utf8_lossy(&body)) {
+            return Err(Code::MalformedXML.because("days are a plain number, such as 1000"));
+        }
         if text(&call.headers, "content-md5").is_some_and(|it| it != BASE64.encode_to_string(Md5::checksum(&body))) {
             return Err(Code::BadDigest.because("`Content-MD5` does not match the document"));
         }
@@ -134,6 +137,15 @@ fn has_stray_text(document: &str) -> bool {
         let name = tag.split_whitespace().next().unwrap_or_default();
         let has_no_value = tag.starts_with(['/', '!', '?']) || tag.ends_with('/');
         (has_no_value || ["Rule", "Filter", "And"].contains(&name)) && !text.trim().is_empty()
+    })
+}
+
+/// Returns true if lifecycle rules have days that are not just digits. The library would read `1,000` as 1.
+fn has_odd_days(document: &str) -> bool {
+    let pieces = Vec::from_iter(document.split('<').filter_map(|piece| piece.split_once('>')));
+    pieces.array_windows().any(|[(tag, text), (next_tag, _)]| {
+        let is_plain = text.trim().bytes().all(|byte| byte.is_ascii_digit()) && next_tag.starts_with('/');
+        tag.starts_with("Days") && !tag.ends_with('/') && !is_plain
     })
 }
 
