@@ -86,6 +86,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".pando.mds.v1.SetAttrRequest.job_identity")
         .message_attribute(".pando.mon.v1.Snapshot", "#[derive(Eq)]")
         .message_attribute(".pando.mds.v1.Expiry", "#[derive(Eq)]")
+        .message_attribute(".pando.mon.v1.TrashHistory", "#[derive(Eq)]")
         .btree_map(".pando.mon.v1.Snapshots.schedules")
         .btree_map(".pando.mon.v1.Snapshots.schedule_states")
         .btree_map(".pando.mds.v1.HoldingsRecord.by_snapshot")

@@ -20,7 +20,6 @@ mod setting;
 mod size;
 mod snapshot;
 pub(crate) mod subtree;
-mod time;
 mod trash;
 pub(crate) mod up;
 
@@ -34,7 +33,7 @@ pub use activity::{SlowArgs, TopArgs};
 pub use bench::BenchArgs;
 pub use csi::CsiCommand;
 pub use daemon::{CacheArgs, MonCommand, OsdArgs, OsdCommand, PgCommand, RankArgs, RankCommand, SessionCommand};
-pub use expiry::{ExpiryCommand, ExpiryLimits};
+pub use expiry::{Consent, ExpiryCommand, ExpiryLimits};
 pub use files::{
     CatArgs, ChmodArgs, ChownArgs, CpArgs, DuArgs, GetArgs, LnArgs, LsArgs, MkdirArgs, MvArgs, PutArgs, RmArgs,
     StatArgs, XattrCommand,
@@ -51,7 +50,6 @@ pub use security::{AuthorityArgs, RightArgs, SecureCommand, UserCommand};
 pub use setting::{InlineCommand, SettingCommand};
 pub use snapshot::{BackupArgs, CloneArgs, ConfigCommand, DiffArgs, SnapshotCommand};
 pub use subtree::{BalancerCommand, SubtreeArgs, SubtreeCommand, SubtreeName};
-pub use time::warn_of_capital_m;
 pub use trash::{RestoreArgs, TrashCommand};
 pub use up::{Engine, UpArgs};
 

@@ -99,6 +99,10 @@ pub fn main() -> ExitCode {
     }
     log_to_stderr(&command, verbose);
     failure::print_as_json(args.json);
+    let checked_session = || {
+        let can_delete = mount_paths::check(&line)?;
+        Session::new(&args).map(|session| session.for_deleting(can_delete))
+    };
     let outcome = match command {
         Command::Completion { shell } => {
             // The generator panics if a write fails, so it writes to memory.
@@ -119,16 +123,12 @@ pub fn main() -> ExitCode {
         },
         // This command changes its namespaces, which only a process with one thread can.
         Command::Run(job) => {
-            return verbs::run::run(mount_paths::check(&line).and_then(|()| Session::new(&args)), &job);
+            return verbs::run::run(checked_session(), &job);
         }
         Command::Workspace(command) => {
-            return verbs::workspace::run(mount_paths::check(&line).and_then(|()| Session::new(&args)), command);
+            return verbs::workspace::run(checked_session(), command);
         }
-        other => {
-            args::warn_of_capital_m(&line);
-            let session = mount_paths::check(&line).and_then(|()| Session::new(&args));
-            session.and_then(|session| run(perform(session, other)))
-        }
+        other => checked_session().and_then(|session| run(perform(session, other))),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -153,6 +153,7 @@ fn run(verb: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
 async fn perform(session: Session, command: Command) -> Result<(), Failure> {
     match dispatch(&session, command).await {
         Err(failure) if failure.exit_code() == 3 => Err(failure.seen_by_mons(session.ranks_up().await)),
+        Err(failure) if session.can_delete => Err(mount_paths::explain_symlink(failure)),
         outcome => outcome,
     }
 }

@@ -1,6 +1,6 @@
 //! Paths that a user means locally, on a mount. Commands take each path from the root of the cluster.
 //!
-//! The checks read the parsed command line, so they cover each new command and argument. The two tables have the
+//! The checks read the parsed command line, so they cover each new command and argument. The tables have the
 //! exceptions.
 
 use std::path::{Component, Path, PathBuf};
@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 
 use clap::ArgMatches;
 use pando_fuse::MountEntry;
+use pando_proto::Errno;
 
 use crate::args::SubtreeName;
 use crate::failure::Failure;
@@ -18,6 +19,23 @@ const LOCAL_COMMANDS: [&str; 11] =
     ["up", "daemon", "mount", "umount", "update-mount", "csi", "warm", "bench", "secure", "man", "config"];
 /// The last words of the commands that change nothing in the cluster.
 const READING_COMMANDS: [&str; 10] = ["status", "ls", "list", "cat", "get", "stat", "du", "find", "diff", "explain"];
+/// The commands that delete or replace a tree, now or later. So does `clone --keep` for an existing clone.
+const DELETING_COMMANDS: [&[&str]; 14] = [
+    &["rm"],
+    &["run"],
+    &["workspace", "open"],
+    &["expiry", "set"],
+    &["expiry", "rm"],
+    &["trash", "on"],
+    &["trash", "off"],
+    &["trash", "empty"],
+    &["trash", "restore"],
+    &["snapshot", "rm"],
+    &["snapshot", "rollback"],
+    &["snapshot", "schedule"],
+    &["mirror", "run"],
+    &["mirror", "promote"],
+];
 
 /// The paths in the cluster that the user has typed. Global, because each error that is printed needs them.
 static TYPED: OnceLock<Vec<PathBuf>> = OnceLock::new();
@@ -48,6 +66,11 @@ impl<'a> Verb<'a> {
         is_listed && !self.has_flag("track") && !self.has_flag("untrack") || self.has_flag("list")
     }
 
+    fn can_delete(&self) -> bool {
+        let has = |id| self.arguments.contains_id(id);
+        DELETING_COMMANDS.contains(&&self.names[..]) || self.names == ["clone"] && has("keep") && !has("to")
+    }
+
     fn is_local(&self, id: &str) -> bool {
         match (self.names.first().copied(), id) {
             (_, "credential" | "to_credential" | "http_cert")
@@ -76,17 +99,53 @@ impl<'a> Verb<'a> {
     }
 }
 
-/// Refuses a change at a relative path that names something else in the working directory, if that is on a mount.
-pub fn check(line: &ArgMatches) -> Result<(), Failure> {
+/// Refuses a change at a path that may name something else than the user thinks. Returns true if the command can delete a tree.
+pub fn check(line: &ArgMatches) -> Result<bool, Failure> {
     let verb = Verb::of(line);
     let paths = TYPED.get_or_init(|| verb.paths_in_cluster());
-    let mut relative = paths.iter().filter(|path| path.is_relative()).peekable();
-    if verb.only_reads() || relative.peek().is_none() {
+    if !verb.only_reads() {
+        check_working_directory(paths)?;
+    }
+    if verb.can_delete() {
+        paths.iter().try_for_each(|path| check_plain(path))?;
+    }
+    Ok(verb.can_delete())
+}
+
+/// Refuses a path that is relative or has `..`. Without symlinks, any other one is the real path of its directory.
+pub fn check_plain(path: &Path) -> Result<(), Failure> {
+    if path.is_absolute() && path.components().all(|part| part != Component::ParentDir) {
         return Ok(());
     }
-    let Some(here) = working_directory().filter(|here| MountEntry::path_in_cluster(here).is_some()) else {
+    Err(Failure::Usage(format!(
+        "`{}`: this command can delete files, so it needs the whole path in the cluster: begin it with `/`, and use no `..`",
+        text_of(path)
+    )))
+}
+
+/// Adds the fix to the error of a client that refuses symlinks.
+pub fn explain_symlink(failure: Failure) -> Failure {
+    if failure.errno() != Some(Errno::ELOOP) {
+        return failure;
+    }
+    failure.saying("the path has a symlink, which a command that can delete does not follow: name the directory itself")
+}
+
+/// Refuses a relative path that names something else in the working directory, if that is on a mount or in a job's tree.
+fn check_working_directory(paths: &[PathBuf]) -> Result<(), Failure> {
+    let mut relative = paths.iter().filter(|path| path.is_relative()).peekable();
+    let Some(first) = relative.peek() else { return Ok(()) };
+    let Some(here) = working_directory() else { return Ok(()) };
+    if MountEntry::is_in_job(&here) {
+        let cure = "use ordinary programs for the job's files, and begin a path in the cluster with `/`";
+        let path = text_of(first);
+        return Err(Failure::Usage(format!(
+            "{path}: a path starts at the root of the cluster, not in the job: {cure}"
+        )));
+    }
+    if MountEntry::path_in_cluster(&here).is_none() {
         return Ok(());
-    };
+    }
     for path in relative {
         let (start, rest) = without_leading_dots(&here, path);
         let cure = match MountEntry::path_in_cluster(&start) {

@@ -35,6 +35,8 @@ pub struct Session {
     /// The command line has `--uid` or `--gid`.
     #[cfg_attr(not(feature = "s3"), expect(dead_code, reason = "only the keys of the gateway need this"))]
     pub(crate) names_user: bool,
+    /// The command can delete a tree. It follows no symlink, because a user may have put one in the place of a directory.
+    pub(crate) can_delete: bool,
 }
 
 impl Session {
@@ -54,7 +56,13 @@ impl Session {
             user: acting_user(args, default_user),
             umask: is_administrative.then_some(SERVICE_UMASK),
             names_user: args.uid.or(args.gid).is_some(),
+            can_delete: false,
         })
+    }
+
+    /// Returns the session of a command that can delete a tree, or of another one.
+    pub(crate) fn for_deleting(self, can_delete: bool) -> Self {
+        Self { can_delete, ..self }
     }
 
     /// Returns the session of root with these mons.
@@ -65,7 +73,17 @@ impl Session {
     /// Returns the session of the user who runs this process, with these mons.
     pub(crate) fn of_caller(mons: Vec<String>, credential: Option<PathBuf>) -> Self {
         let user = process_user();
-        Self { mons, credential, json: false, is_verbose: false, timeout: None, user, umask: None, names_user: false }
+        Self {
+            mons,
+            credential,
+            json: false,
+            is_verbose: false,
+            timeout: None,
+            user,
+            umask: None,
+            names_user: false,
+            can_delete: false,
+        }
     }
 
     /// Returns the session of the same command with another cluster.
@@ -124,7 +142,11 @@ impl Session {
         args: A,
     ) -> Result<T, Failure> {
         let client = self.client().await?;
-        let outcome = command(self, &client, args).await;
+        let outcome = async {
+            let acting = if self.can_delete { client.refusing_symlinks()? } else { client.clone() };
+            command(self, &acting, args).await
+        };
+        let outcome = outcome.await;
         finish(client, outcome).await
     }
 

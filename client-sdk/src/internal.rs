@@ -16,7 +16,7 @@ pub use crate::file::compare::{data_ranges, have_same_bytes};
 pub use crate::identity::{SERVICE_UMASK, is_refusal_of_user, masked, process_user};
 pub use crate::replace::abandoned_temporaries;
 pub use crate::snapshots::{giving_way, guarding_links, promote_guarded};
-pub use crate::trash::RemovalPurpose;
+pub use crate::trash::{RemovalPurpose, set as set_trash};
 use crate::{Client, File, FileKind, Metadata, PutOptions, Result, SnapshotCache, SnapshotPath};
 
 /// The one way to copy a file (R155).

@@ -10,7 +10,7 @@ use crate::error::JobError;
 use crate::report::Report;
 
 /// The time for which a result stays that could not be promoted, unless the user names one.
-const UNPROMOTED_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const UNPROMOTED_TIME: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// The things to do with the tree at the end of a job.
 #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]

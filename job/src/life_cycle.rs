@@ -18,7 +18,7 @@ use rustix::process::{getegid, geteuid};
 
 use crate::args::TreeArgs;
 use crate::clone::{self, lost};
-use crate::ending::{Finish, Setback, is_over_quota, is_passing};
+use crate::ending::{Finish, Setback, UNPROMOTED_TIME, is_over_quota, is_passing};
 use crate::error::JobError;
 use crate::error::text_of;
 use crate::origin::Origin;
@@ -296,6 +296,23 @@ impl<'a> Job<'a> {
         let changes = self.tree.change_count();
         self.stored.set(Some((changes, origin.store(&self.tree, &clone).await?)));
         Ok(())
+    }
+
+    /// Keeps the changes of a tree that nobody has closed, and ends all further ones. After a failure, the tree stays usable.
+    pub async fn keep_abandoned(&self) -> Result<(), JobError> {
+        if self.tree.freeze_if_unchanged(0) {
+            return Ok(());
+        }
+        let changes = self.tree.change_count();
+        self.store(&Finish { kept_for: Some(UNPROMOTED_TIME), ..Finish::default() }).await?;
+        if let Some(clone) = self.clone.take() {
+            let origin = self.origin()?;
+            origin.client.release_clone(&clone, UNPROMOTED_TIME).await.map_err(|error| origin.explain(error))?;
+        }
+        if self.tree.freeze_if_unchanged(changes) {
+            return Ok(());
+        }
+        Err(JobError::Local("a program has changed the tree meanwhile".to_owned()))
     }
 
     /// Lets the cluster remove the clone of [`store`](Self::store), as soon as it answers. Returns its path.

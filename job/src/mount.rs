@@ -279,6 +279,14 @@ impl LoadedJob {
         self.state.lock().is_frozen = true;
     }
 
+    /// Does so, and returns true, if the [`change_count`](Self::change_count) still has this value.
+    pub fn freeze_if_unchanged(&self, change_count: u64) -> bool {
+        let mut state = self.state.lock();
+        let is_unchanged = state.tree.change_count() == change_count;
+        state.is_frozen |= is_unchanged;
+        is_unchanged
+    }
+
     /// Gives the changes to a clone of the base. `maker` has made the clone. The outcome has no meaning if
     /// [`change_count`](Self::change_count) rises meanwhile.
     ///

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::args::TreeArgs;
 use crate::base::{Base, renew_once};
 use crate::clone::{self, lost};
-use crate::error::JobError;
+use crate::error::{JobError, text_of};
 use crate::nesting;
 use crate::place::Place;
 use crate::report::Report;
@@ -46,6 +46,12 @@ impl Origin<'_> {
 
     /// Fails if the cluster would refuse the promotion even of an unchanged tree.
     pub async fn check_promotion(&self) -> Result<(), JobError> {
+        // A user may have put a symlink in the place of the base.
+        if self.client.refusing_symlinks()?.metadata(&self.args.base).await.is_err_and(|it| it.errno() == Errno::ELOOP)
+        {
+            let text = "a promotion follows no symlink: name the directory itself";
+            return Err(JobError::Usage(format!("{}: {text}", text_of(&self.args.base))));
+        }
         match (&self.base.refusal, &self.base.held) {
             (Some(refusal), _) => return Err(refusal.clone().into()),
             _ if self.base.is_fallback => {

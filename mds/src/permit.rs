@@ -95,6 +95,11 @@ impl Permit {
         self.map.right_of(&self.user, subtree) >= Right::Read
     }
 
+    /// Returns true if the identity has a right to this very subtree.
+    pub fn has_own_right(&self, subtree: SubtreeId) -> bool {
+        self.user.rights.get(&subtree).is_some_and(|right| *right >= Right::Read)
+    }
+
     /// Returns true if the session may have such a lease in the subtree.
     pub fn allows_lease(&self, is_exclusive: bool) -> bool {
         self.right >= if is_exclusive { Right::Write } else { Right::Read }

@@ -90,6 +90,12 @@ impl MountEntry {
         Some(path)
     }
 
+    /// Returns true if a local path is in the tree of a job. The path is absolute, and has no symlinks.
+    pub fn is_in_job(local: &Path) -> bool {
+        let all = MountInfo::all().unwrap_or_default();
+        MountInfo::above(&all, local).is_some_and(|entry| Self(entry.clone()).is_of_job())
+    }
+
     /// Waits until the mount of a path has written to its disk cache, if it has one. Returns the bytes that were not kept,
     /// or the reason why the cache is unused.
     pub fn bytes_dropped_by_disk_cache(path: &Path) -> Option<Result<u64, String>> {

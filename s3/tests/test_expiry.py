@@ -83,6 +83,33 @@ def test_an_unknown_filter_is_refused(gateway, bucket, inner):
     assert gateway.call("PUT", f"/{bucket.name}?lifecycle", body) == "MalformedXML"
 
 
+@pytest.mark.parametrize("days", [b"1,000", b"1e3", b"1y", b"1 000", b"1.5", b"1<!-- -->0", b"&#49;x"])
+def test_days_are_a_plain_number(gateway, bucket, days):
+    body = b"<Rule><Status>Enabled</Status><Filter/><Expiration><Days>%s</Days></Expiration></Rule>" % days
+    body = b"<LifecycleConfiguration>%s</LifecycleConfiguration>" % body
+    assert gateway.call("PUT", f"/{bucket.name}?lifecycle", body) == "MalformedXML"
+
+
+def test_no_deletion_of_rules_hands_objects_to_the_rule_above(cluster, bucket):
+    set_rules(bucket, rule())
+    # The rule above is too wide for any other test's objects.
+    (bucket.dir / "sparse").touch()
+    os.truncate(bucket.dir / "sparse", 2 << 40)
+    cluster.pando("expiry", "set", os.path.dirname(bucket.path), "--size=1T")
+    with refused("InvalidRequest"):
+        bucket.delete_bucket_lifecycle()
+    bucket.delete_object(Key="sparse")
+    bucket.delete_bucket_lifecycle()
+    cluster.pando("expiry", "rm", os.path.dirname(bucket.path))
+
+
+def test_the_private_directories_of_jobs_are_in_no_listing(bucket):
+    for name in [".pando-prefetch-7", ".pando-jobs-7"]:
+        (bucket.dir / name).mkdir(0o700)
+        (bucket.dir / name / "file").touch()
+    assert bucket.listed() == []
+
+
 def test_only_the_owner_sets_a_rule_and_a_new_bucket_has_none(cluster, gateway, bucket):
     bucket.dir.chmod(0o777)
     for name, right, user in [("guest", "--rw", "7:7"), ("looker", "--ro", "0:0")]:

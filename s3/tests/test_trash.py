@@ -54,10 +54,10 @@ def member_of(cluster, gateway, bucket, uid):
 
 def restore_each_version(cluster, bucket, restored=""):
     """Restores a path, and runs the commands that this prints. Returns the directories that these have made."""
-    printed = cluster.pando("trash", "restore", bucket.path + restored)
-    commands = [shlex.split(it) for it in re.findall(r"pando (trash restore \S+ --ino.*)", printed)]
+    printed = cluster.pando("trash", "restore", "--uncertain", bucket.path + restored)
+    commands = [shlex.split(it) for it in re.findall(r"pando (trash restore \S+ --ino[^#]*)", printed)]
     for words in commands:
-        cluster.pando(*words)
+        cluster.pando(*words, "--uncertain")
     return [bucket.dir / os.path.relpath(words[-1], bucket.path) for words in commands]
 
 
@@ -80,7 +80,7 @@ def test_a_restore_undoes_the_deletes_of_all_gateways_and_nothing_else(cluster, 
     part = {"PartNumber": 1, "ETag": bucket.upload_part(PartNumber=1, Body=b"busy", **upload)["ETag"]}
     bucket.complete_multipart_upload(MultipartUpload={"Parts": [part]}, **upload)
 
-    cluster.pando("trash", "restore", bucket.path + restored)
+    cluster.pando("trash", "restore", "--uncertain", bucket.path + restored)
     assert {key: bucket.get(key) for key in bucket.listed()} == contents | {"busy": b"busy"}
     # The directories go with their keys again.
     bucket.delete_objects(Delete={"Objects": [{"Key": key} for key in contents]})
@@ -96,7 +96,7 @@ def test_a_restore_finds_the_keys_of_a_prefix_that_has_come_and_gone(cluster, bu
             bucket.put("d/kept")
         bucket.put(key, body)
         bucket.delete_object(Key=key)
-    cluster.pando("trash", "restore", "--merge", *(bucket.path + words.format(bucket.path)).split())
+    cluster.pando("trash", "restore", "--uncertain", "--merge", *(bucket.path + words.format(bucket.path)).split())
     top = "copy" if "--to" in words else "d"
     restored = {key.replace(top, "d", 1): bucket.get(key) for key in bucket.listed(Prefix=top) if key != "d/kept"}
     assert restored == dict(steps)
@@ -106,7 +106,7 @@ def test_a_restore_gives_each_path_its_last_kind(cluster, bucket):
     put_and_delete(bucket, "a/x", "a", "b", "b/x", "d/a/x", "d/a", *["d/lock"] * 30)
     cluster.pando("quota", "set", bucket.path, "--files=15")
     # These are the prefixes `a/` and `d/a/`, and the object `b`.
-    assert json.loads(cluster.pando("--json", "trash", "restore", bucket.path))["separate"] == 3
+    assert json.loads(cluster.pando("--json", "trash", "restore", "--uncertain", bucket.path))["separate"] == 3
     assert bucket.listed() == ["a", "b/x", "d/a", "d/lock"]
 
 
@@ -154,7 +154,7 @@ def test_the_prefixes_of_one_member_come_back_for_the_team(cluster, gateway, buc
     put_and_delete(writer, f"{prefix}second")
     if kind == "key":
         put_and_delete(writer, prefix)
-    cluster.pando("trash", "restore", f"{bucket.path}/{prefix}")
+    cluster.pando("trash", "restore", "--uncertain", f"{bucket.path}/{prefix}")
     assert {f"{prefix}first", f"{prefix}second"} <= set(reader.listed(Prefix=prefix))
 
 
@@ -166,7 +166,7 @@ def test_the_public_prefixes_of_two_users_join(cluster, gateway, bucket, is_aliv
     if is_alive:
         second.put("d/kept")
     put_and_delete(second, "d/second")
-    cluster.pando("trash", "restore", f"{bucket.path}/d")
+    cluster.pando("trash", "restore", "--uncertain", f"{bucket.path}/d")
     assert {"d/first", "d/second"} <= set(first.listed())
 
 
@@ -177,7 +177,7 @@ def test_a_user_gets_no_outdated_key_of_another_member(cluster, gateway, bucket,
         other.put("team/d/f", body)
         other.delete_object(Key="team/d/f")
         other.put(f"team/d/after-{body.decode()}")
-    restore = ["--json", "trash", "restore", "--uid=7", "--gid=100", "--merge"]
+    restore = ["--json", "trash", "restore", "--uncertain", "--uid=7", "--gid=100", "--merge"]
     done = json.loads(cluster.pando(*restore, f"{bucket.path}/team/d"))
     assert (done["files"], done["of_others"]) == (0, 2)
     cluster.pando(*restore, f"{bucket.path}/team/d/f")
@@ -192,7 +192,7 @@ def test_a_later_delete_of_another_member_hides_no_key_of_a_user(cluster, gatewa
     user.delete_object(Key="team/d/")
     other.put("team/d/kept")
     put_and_delete(other, "team/d/lock")
-    plan = cluster.pando("--json", "trash", "restore", "--uid=7", "--gid=100", "-n", "--since=0s", f"{bucket.path}/team/d")
+    plan = cluster.pando("--json", "trash", "restore", "--uncertain", "--uid=7", "--gid=100", "-n", "--since=0s", f"{bucket.path}/team/d")
     # Without any time, only the last removal of the user is recent. That is the prefix, so the list reaches its key.
     assert [it["path"] for it in map(json.loads, plan.splitlines()) if "choice" in it] == [f"{bucket.path}/team/d/own"]
 
@@ -214,7 +214,7 @@ def test_an_object_before_a_prefix_does_not_stop_a_restore(cluster, bucket):
     bucket.delete_object(Key="d/last")
     bucket.put("d/b/kept")
     put_and_delete(bucket, "d/b/y")
-    cluster.pando("trash", "restore", f"{bucket.path}/d")
+    cluster.pando("trash", "restore", "--uncertain", f"{bucket.path}/d")
     assert bucket.listed() == ["d/b/kept", "d/b/x", "d/b/y", "d/last"]
 
 
@@ -222,7 +222,7 @@ def test_a_directory_that_a_member_restores_still_passes_its_group_on(cluster, g
     os.chown(bucket.dir, 0, 100)
     bucket.dir.chmod(0o2775)
     put_and_delete(member_of(cluster, gateway, bucket, 8), "d/f")
-    cluster.pando("trash", "restore", "--uid=7", "--gid=100", f"{bucket.path}/d")
+    cluster.pando("trash", "restore", "--uncertain", "--uid=7", "--gid=100", f"{bucket.path}/d")
     member_of(cluster, gateway, bucket, 7).put("d/new")
     assert (bucket.dir / "d/new").stat().st_gid == 100
 
@@ -232,7 +232,7 @@ def test_a_copy_with_another_group_does_not_open_to_that_group(cluster, gateway,
     make_team(cluster, bucket, tmp_path, f"o::rwx,d:g::rx,d:o::-{named}")
     owner, stranger, reader = (member_of(cluster, gateway, bucket, uid) for uid in [7, 8, 9])
     put_and_delete(owner, "team/f")
-    cluster.pando("trash", "restore", "--uid=7", "--gid=100", f"{bucket.path}/team/f")
+    cluster.pando("trash", "restore", "--uncertain", "--uid=7", "--gid=100", f"{bucket.path}/team/f")
     assert (reader if named else owner).get("team/f") == b""
     with refused("AccessDenied"):
         stranger.get("team/f")
@@ -245,7 +245,7 @@ def test_a_private_prefix_of_another_deletion_sets_no_limit(cluster, bucket, rem
     (bucket.dir / "d").chmod(0o755)
     (bucket.dir / "d/f").touch()
     cluster.pando("rm", "-r", f"{bucket.path}/{removed}")
-    cluster.pando("trash", "restore", f"{bucket.path}/d")
+    cluster.pando("trash", "restore", "--uncertain", f"{bucket.path}/d")
     assert (bucket.listed(), permissions(bucket.dir / "d")) == (["d/f"], (0, 0o755))
 
 
@@ -253,9 +253,9 @@ def test_private_keys_reach_a_public_living_directory_only_by_a_merge(cluster, b
     delete_private_directory(bucket, "d/secret")
     bucket.put("d/kept")
     put_and_delete(bucket, "d/lock")
-    assert json.loads(cluster.pando("--json", "trash", "restore", f"{bucket.path}/d"))["other_permissions"] == 1
+    assert json.loads(cluster.pando("--json", "trash", "restore", "--uncertain", f"{bucket.path}/d"))["other_permissions"] == 1
     assert bucket.listed() == ["d/kept", "d/lock"]
-    cluster.pando("trash", "restore", "--merge", f"{bucket.path}/d")
+    cluster.pando("trash", "restore", "--uncertain", "--merge", f"{bucket.path}/d")
     assert bucket.listed() == ["d/kept", "d/lock", "d/secret"]
 
 
@@ -266,7 +266,7 @@ def test_no_prefix_leaves_its_private_parent(cluster, bucket, parent):
         put_and_delete(bucket, "d/e/lock")
     else:
         delete_private_directory(bucket, "d/e/lock")
-    restore = ["--json", "trash", "restore", f"{bucket.path}/d/e"]
+    restore = ["--json", "trash", "restore", "--uncertain", f"{bucket.path}/d/e"]
     if parent != "removed":
         (bucket.dir / ("d" if parent == "living" else "copy")).mkdir(0o755)
     if parent == "elsewhere":
@@ -287,7 +287,7 @@ def test_a_user_restores_his_prefix_below_a_parent_that_he_may_only_search(clust
         if key == "first":
             bucket.delete_object(Key="team/d/")
             bucket.delete_object(Key="team/")
-    cluster.pando("trash", "restore", "--uid=8", "--gid=8", f"{bucket.path}/team/d")
+    cluster.pando("trash", "restore", "--uncertain", "--uid=8", "--gid=8", f"{bucket.path}/team/d")
     assert bucket.listed() == ["team/d/", "team/d/second"]
 
 
@@ -296,7 +296,7 @@ def test_a_living_directory_gets_its_keys_although_a_file_had_its_name(cluster, 
     put_and_delete(bucket, "a/x", "a")
     bucket.put("a/kept")
     put_and_delete(bucket, "a/y")
-    restore = ["--json", "trash", "restore", flag.format(bucket.path), bucket.path]
+    restore = ["--json", "trash", "restore", "--uncertain", flag.format(bucket.path), bucket.path]
     planned = json.loads(cluster.pando(*restore, "--dry-run").splitlines()[-1])
     done = json.loads(cluster.pando(*restore))
     assert (planned["files"], planned["existing"]) == (done["files"], done["existing"]) == (2, 1)
@@ -307,10 +307,17 @@ def test_a_dry_run_lists_a_removed_directory_that_joins_a_living_one(cluster, bu
     put_and_delete(bucket, "a/x")
     bucket.put("a/kept")
     put_and_delete(bucket, "a/y")
-    plan = cluster.pando("--json", "trash", "restore", "--dry-run", f"--to={bucket.path}/copy", bucket.path)
+    plan = cluster.pando("--json", "trash", "restore", "--uncertain", "--dry-run", f"--to={bucket.path}/copy", bucket.path)
     choices = [it.get("choice") for it in map(json.loads, plan.splitlines()) if it["path"] == f"{bucket.path}/a"]
-    # A gateway names no process, so each of its deletes that comes back is uncertain.
-    assert choices == ["uncertain"]
+    assert choices == ["restored"]
+
+
+def test_only_the_last_delete_is_certain_and_the_printed_command_restores_the_others(cluster, bucket):
+    put_and_delete(bucket, "d/a", "d/b", "first", "last")
+    printed = cluster.pando("trash", "restore", bucket.path)
+    assert bucket.listed() == ["last"]
+    cluster.pando(*shlex.split(re.findall(r"pando (.*)# all of them", printed)[0]))
+    assert bucket.listed() == ["d/a", "d/b", "first", "last"]
 
 
 @pytest.mark.parametrize("restored", ["", "/d"])

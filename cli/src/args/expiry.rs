@@ -11,15 +11,15 @@ use pando_grammar::size;
 pub enum ExpiryCommand {
     /// Set or change the rule that deletes files in and below a directory. It applies to existing files too.
     ///
-    /// Files are deleted with your permissions. A limit that you omit stays unchanged.
+    /// Files are deleted with your permissions. A limit that you omit stays unchanged. The command lists the files that
+    /// are due at once, and on a terminal asks before it goes ahead.
     Set {
         /// The directory. You must be its owner, or root.
         dir: PathBuf,
         #[command(flatten)]
         limits: ExpiryLimits,
-        /// Only list the files that the new rule would delete now.
-        #[arg(short = 'n', long)]
-        dry_run: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// List the rules of all directories that you may read, or the rule of one.
     Ls {
@@ -31,11 +31,23 @@ pub enum ExpiryCommand {
         /// The directory with the rule.
         dir: PathBuf,
     },
-    /// Remove a directory's rule, including its S3 lifecycle rules.
+    /// Remove a directory's rule, including its S3 lifecycle rules. A rule above the directory then applies.
     Rm {
         /// The directory with the rule.
         dir: PathBuf,
+        #[command(flatten)]
+        consent: Consent,
     },
+}
+
+#[derive(Args, Clone, Copy, Debug)]
+pub struct Consent {
+    /// Only list the files that this change would delete now.
+    #[arg(short = 'n', long)]
+    pub dry_run: bool,
+    /// Do not ask, and remove a rule even if the rule above it then deletes files.
+    #[arg(short, long)]
+    pub yes: bool,
 }
 
 /// The value 0 removes a limit.
@@ -46,7 +58,7 @@ pub struct ExpiryLimits {
     /// directory's S3 lifecycle rules. Default unit: days.
     #[arg(long, value_name = "TIME", value_parser = parse_age)]
     pub age: Option<u64>,
-    /// Delete the oldest files while the directory holds more than this, such as `400G`, or `none`.
+    /// Delete the oldest files when the files that the rule may delete exceed this, such as `400G`, or `none`.
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub size: Option<u64>,
 }
@@ -59,10 +71,6 @@ fn is_none(text: &str) -> bool {
 fn parse_age(text: &str) -> Result<u64, String> {
     if is_none(text) {
         return Ok(0);
-    }
-    // Somebody who means months would lose the whole cache.
-    if text.trim().ends_with('M') {
-        return Err("`M` is ambiguous: write minutes like `30m`, and months like `30d`".to_owned());
     }
     Ok(duration::within(DAY, SECOND..=MAX_AGE)(text)?.as_secs_f64().ceil() as u64)
 }

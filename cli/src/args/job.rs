@@ -67,7 +67,8 @@ pub enum WorkspaceCommand {
 pub struct OpenArgs {
     #[command(flatten)]
     pub tree: TreeArgs,
-    /// Discard the workspace once nothing has used it for this long. Default unit: hours.
+    /// Close the workspace once nothing has used it for this long, and keep its changes in the cluster for 7 days.
+    /// Default unit: hours.
     #[arg(long, value_name = "TIME", default_value = "12h", value_parser = duration::within(HOUR, SECOND..=MAX_TIME))]
     pub expire: Duration,
     /// The kind of job, such as `test`. A workspace prefetches what the last one with this name has read.

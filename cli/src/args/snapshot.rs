@@ -160,7 +160,9 @@ pub struct BackupArgs {
 pub enum ConfigCommand {
     /// Print the configuration as JSON, without credentials or keys.
     Export,
-    /// Apply an exported configuration. Creates missing directories and deletes nothing.
+    /// Apply an exported configuration. Creates missing directories, and removes no setting.
+    ///
+    /// Expiry rules are set last, the deepest first. They also apply to the files that are already there.
     Import {
         /// The file, or `-` for standard input.
         file: PathBuf,

@@ -11,14 +11,16 @@ use pando_grammar::duration::{self, DAY, MINUTE, SECOND};
 pub enum TrashCommand {
     /// Start keeping files deleted in and below a directory, or change how long they are kept.
     ///
-    /// This includes files that a rename replaces, but not overwritten data. When space is low, the oldest entries
-    /// expire early.
+    /// This includes files that a rename replaces, but not overwritten data.
     On {
         /// The directory.
         dir: PathBuf,
         /// How long to keep deleted files, such as `12h` or `7d`. Default unit: days.
         #[arg(long, value_name = "TIME", default_value = "1d", value_parser = duration::within(DAY, SECOND..=MAX_TRASH_TIME))]
         keep: Duration,
+        /// Let the oldest entries expire early when space is low, and keep no deletion in a full cluster.
+        #[arg(long)]
+        expire_early: bool,
     },
     /// Stop keeping deleted files. Existing entries stay until they expire.
     Off {
@@ -35,7 +37,7 @@ pub enum TrashCommand {
     },
     /// Restore a deleted file or tree, or what was deleted below a directory. Nothing is overwritten.
     ///
-    /// Files that other programs deleted earlier stay in the trash, and the command lists them.
+    /// Files that other programs deleted earlier, or may have, stay in the trash. The command lists them.
     Restore(RestoreArgs),
     /// Permanently delete everything in a trash and the trashes below it.
     Empty {
@@ -52,6 +54,9 @@ pub struct RestoreArgs {
     /// [default: only the last deletion].
     #[arg(long, value_name = "TIME", value_parser = duration::within(MINUTE, Duration::ZERO..=MAX_TRASH_TIME))]
     pub since: Option<Duration>,
+    /// Also restore the names that only may belong to the last deletion, such as earlier deletes through S3.
+    #[arg(long)]
+    pub uncertain: bool,
     /// Restore to this path instead. With a trailing `/`, a file is restored into that directory.
     #[arg(long, value_name = "PATH")]
     pub to: Option<PathBuf>,

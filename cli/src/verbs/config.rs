@@ -1,17 +1,18 @@
 //! `pando config export`. JSON: `format`, `is_secured`, `settings`, `users`, `revoked_names`, `revoked_serials`, and
 //! `directories`, each with `path`, `max_bytes`, `max_files`, `is_tracked`, `trash_seconds`, `schedule` and `rights`,
-//! with locks `is_schedule_locked` and `locked_snapshots`, and with an expiry rule `expiry`.
+//! with locks `is_schedule_locked` and `locked_snapshots`, with an expiry rule `expiry`, and `trash_expires_early` if that is set.
 //!
 //! `pando config import`. JSON: the numbers `settings`, `users` and `directories`.
 
 mod format;
 
+use std::cmp::Reverse;
 use std::fs::File;
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pando_client::internal::expiry;
+use pando_client::internal::{expiry, set_trash};
 use pando_client::{Client, QuotaChange, SnapshotSchedule};
 use pando_cluster_map::settings;
 use pando_proto::access::Role;
@@ -22,6 +23,7 @@ use pando_proto::{Epoch, Errno};
 use self::format::{Config, Directory, ExpiryConfig, FORMAT, Schedule, UserConfig};
 use crate::args::{ConfigCommand, QuotaLimits, RightArgs};
 use crate::failure::{Failure, Failures};
+use crate::mount_paths;
 use crate::output::{self, bytes_text, shown, text_of};
 use crate::session::Session;
 use crate::verbs::user;
@@ -55,6 +57,7 @@ pub async fn export(session: &Session, client: &Client) -> Result<String, Failur
             max_unnamed_bytes: subtree.quota.unnamed_bytes,
             is_tracked: subtree.is_tracked,
             trash_seconds: subtree.trash_seconds,
+            trash_expires_early: subtree.trash_expires_early && subtree.trash_seconds > 0,
             schedule: map
                 .schedule_of(*id)
                 .map(|it| Schedule { every_seconds: it.every_seconds, keep_seconds: it.keep_seconds }),
@@ -108,6 +111,9 @@ fn read(file: &Path) -> Result<Config, Failure> {
 
 /// Applies all parts. An error in one does not stop the others.
 async fn import(session: &Session, client: &Client, config: Config) -> Result<(), Failure> {
+    for directory in &config.directories {
+        mount_paths::check_plain(&directory.path.to_path())?;
+    }
     let admin = session.admin()?;
     let before = admin.access_list().await?;
     let is_new = |name: &String| before.users.iter().all(|user| user.name != *name);
@@ -120,8 +126,10 @@ async fn import(session: &Session, client: &Client, config: Config) -> Result<()
     for (name, value) in &config.settings {
         failures.note(admin.set_setting(name, value).await.map(drop).map_err(Failure::from))?;
     }
+    let mut failed_dirs = Vec::new();
     for directory in &config.directories {
-        failures.note(import_directory(client, directory).await)?;
+        let outcome = import_directory(client, directory).await;
+        failures.note(outcome.inspect_err(|_| failed_dirs.push(directory.path.to_path())))?;
     }
     for (name, wanted) in &config.users {
         let adding = async {
@@ -161,12 +169,36 @@ async fn import(session: &Session, client: &Client, config: Config) -> Result<()
         let request = RevokeRequest { serial: serial.clone(), ..Default::default() };
         failures.note(admin.revoke(request).await.map(drop).map_err(Failure::from))?;
     }
+    import_rules(client, &config.directories, failed_dirs, &mut failures).await?;
     failures.finish()?;
     let [settings, users, directories] = [config.settings.len(), config.users.len(), config.directories.len()];
     output::line(match session.json {
         true => serde_json::json!({"settings": settings, "users": users, "directories": directories}).to_string(),
         false => format!("Imported: settings {settings}, users {users}, directories {directories}."),
     })
+}
+
+/// Sets the expiry rules from the deepest one up, because a rule deletes at once in each directory below that has none yet.
+async fn import_rules(
+    client: &Client,
+    directories: &[Directory],
+    mut failed_dirs: Vec<PathBuf>,
+    failures: &mut Failures,
+) -> Result<(), Failure> {
+    let mut rules = Vec::from_iter(directories.iter().filter_map(|it| Some((it.path.to_path(), it.expiry.as_ref()?))));
+    rules.sort_by_key(|(path, _)| Reverse(path.components().count()));
+    for (path, rule) in rules {
+        let outcome = match failed_dirs.iter().find(|failed| failed.starts_with(&path)) {
+            Some(failed) => Err(Failure::Local(format!(
+                "{}: its expiry rule is not set, because {} has failed: fix that, and import again",
+                text_of(&path),
+                text_of(failed)
+            ))),
+            None => expiry::change(&client.refusing_symlinks()?, &path, rule.to_request()).await.map_err(Failure::from),
+        };
+        failures.note(outcome.map(drop).inspect_err(|_| failed_dirs.push(path)))?;
+    }
+    Ok(())
 }
 
 async fn import_directory(client: &Client, wanted: &Directory) -> Result<(), Failure> {
@@ -193,14 +225,11 @@ async fn import_directory(client: &Client, wanted: &Directory) -> Result<(), Fai
         client.track_usage(&path, true).await?;
     }
     if wanted.trash_seconds > 0 {
-        client.set_trash(&path, Some(Duration::from_secs(wanted.trash_seconds))).await?;
+        set_trash(client, &path, Some(Duration::from_secs(wanted.trash_seconds)), wanted.trash_expires_early).await?;
     }
     if let Some(Schedule { every_seconds, keep_seconds }) = wanted.schedule {
         let [every, keep] = [every_seconds, keep_seconds].map(Duration::from_secs);
         client.schedule_snapshots(&path, Some(SnapshotSchedule::new(every, keep))).await?;
-    }
-    if let Some(rule) = &wanted.expiry {
-        expiry::change(client, &path, rule.to_request()).await?;
     }
     import_locks(client, &path, wanted).await
 }

@@ -1,37 +1,40 @@
 //! `pando expiry set|ls|rm`. JSON: `path`, `ages` (each with `id`, `prefix`, `file_seconds`, `upload_seconds` and
 //! `is_disabled`), `max_bytes` (0 for none), and for a directory with a rule `uid` and `obstacle` (null if the rule acts).
+//! `set` and `rm` add `due_files` and `due_bytes`.
 //!
-//! `pando expiry preview` and `pando expiry set --dry-run`. JSON: a line for each file with `path`, `size`, `arrived_at_ns`
-//! and `cause` (`age` or `size`); then one with `path`, `files`, `bytes`, `kept_files`, `unreadable_directories` and `obstacle`.
+//! `pando expiry preview`, and `--dry-run` of `set` and `rm`. JSON: a line for each file with `path`, `size`, `arrived_at_ns`
+//! and `cause` (`age` or `size`); then one with `path`, `files`, `bytes`, `kept_files`, `unreadable_directories`, `obstacle`,
+//! `rule_above` (null unless that deletes the files) and `is_partial`.
 
 use std::ffi::OsStr;
+use std::io::IsTerminal as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use pando_client::internal::expiry::{self, Candidate, Cause, Kept};
+use pando_client::internal::expiry::{self, Candidate, Cause, Kept, Preview};
 use pando_client::internal::uid_of;
 use pando_client::{Client, Errno};
 use pando_cluster_map::expiry::describe;
 use pando_proto::mds::{AgeRule, AgeRules, Expiry, GetExpiryResponse, SetExpiryRequest};
 use pando_proto::{Epoch, Error, Reason, shown};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-use crate::args::{ExpiryCommand, ExpiryLimits};
+use crate::args::{Consent, ExpiryCommand, ExpiryLimits};
 use crate::failure::Failure;
 use crate::output::{self, bytes_text, object_with, text_of, time_text};
 use crate::session::Session;
 
+/// The files that a change names before it is made.
+const MAX_NAMED_FILES: usize = 20;
+
 pub async fn run(session: &Session, client: &Client, command: ExpiryCommand) -> Result<(), Failure> {
     match command {
-        ExpiryCommand::Set { dir, limits, dry_run: true } => {
-            let state = expiry::read(client, &dir).await?;
-            let rule = expiry::planned(client, &state, request_of(limits))?.unwrap_or_default();
-            preview(session, client, &dir, &state, &rule).await
+        ExpiryCommand::Set { dir, limits, consent } => {
+            change(session, client, (&dir, &expiry::read(client, &dir).await?), limits, consent).await
         }
-        ExpiryCommand::Set { dir, limits, .. } => change(session, client, &dir, limits).await,
-        ExpiryCommand::Rm { dir } => {
-            own_rule(client, &dir).await?;
-            change(session, client, &dir, ExpiryLimits { age: Some(0), size: Some(0) }).await
+        ExpiryCommand::Rm { dir, consent } => {
+            let (state, _) = own_rule(client, &dir).await?;
+            change(session, client, (&dir, &state), ExpiryLimits { age: Some(0), size: Some(0) }, consent).await
         }
         ExpiryCommand::Preview { dir } => {
             let (state, rule) = own_rule(client, &dir).await?;
@@ -39,7 +42,7 @@ pub async fn run(session: &Session, client: &Client, command: ExpiryCommand) -> 
                 let text = format!("the rule acts as the user {}: only that user and root can preview it", rule.uid);
                 return Err(Failure::from(Error::explained(Errno::EPERM, text)).at(&dir));
             }
-            preview(session, client, &dir, &state, &rule).await
+            print_preview(session, &dir, &state, &expiry::preview(client, &state, Some(&rule)).await?)
         }
         ExpiryCommand::Ls { dir: Some(dir) } => list(session, &[(dir.clone(), own_rule(client, &dir).await?.0)]),
         ExpiryCommand::Ls { dir: None } => list(session, &readable_rules(session, client).await?),
@@ -83,7 +86,7 @@ fn obstacle_json(state: &GetExpiryResponse) -> Value {
     if state.obstacle.is_empty() { Value::Null } else { state.obstacle.clone().into() }
 }
 
-fn print_json(dir: &Path, state: &GetExpiryResponse) -> Result<(), Failure> {
+fn rule_object(dir: &Path, state: &GetExpiryResponse) -> Map<String, Value> {
     let rule = state.expiry.as_deref().cloned().unwrap_or_default();
     let of_age = |age: &AgeRule| {
         json!({
@@ -99,7 +102,7 @@ fn print_json(dir: &Path, state: &GetExpiryResponse) -> Result<(), Failure> {
     if state.expiry.is_some() {
         fields.extend(object_with(dir, [("uid", rule.uid.into()), ("obstacle", obstacle_json(state))]));
     }
-    output::object(fields)
+    fields
 }
 
 fn warn_of_obstacle(dir: &Path, state: &GetExpiryResponse) {
@@ -108,11 +111,64 @@ fn warn_of_obstacle(dir: &Path, state: &GetExpiryResponse) {
     }
 }
 
-async fn change(session: &Session, client: &Client, dir: &Path, limits: ExpiryLimits) -> Result<(), Failure> {
+/// Shows what is due at once, and fails unless the user agrees to it.
+fn confirm(session: &Session, dir: &Path, due: &Preview, is_agreed: bool) -> Result<(), Failure> {
+    if due.files.is_empty() && !due.is_partial {
+        return Ok(());
+    }
+    let has_terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+    if !session.json {
+        print_files(dir, due, MAX_NAMED_FILES)?;
+        output::line(summary("Due for deletion", dir, due))?;
+    }
+    if let (Some(above), false) = (&due.above, is_agreed) {
+        let verb = if due.files.is_empty() { "may" } else { "would" };
+        let text = format!(
+            "without its rule, the rule of {} {verb} delete files: pass --yes to allow that, or keep a rule with a long --age",
+            text_of(above)
+        );
+        return Err(Failure::from(Error::explained(Errno::ECANCELED, text)).at(dir));
+    }
+    if is_agreed || !has_terminal {
+        return Ok(());
+    }
+    eprint!("Delete {} files? [y/N] ", due.files.len());
+    let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+    if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+        return Ok(());
+    }
+    Err(Failure::Local("nothing was changed: answer `y`, or pass --yes".to_owned()))
+}
+
+async fn change(
+    session: &Session,
+    client: &Client,
+    (dir, state): (&Path, &GetExpiryResponse),
+    limits: ExpiryLimits,
+    consent: Consent,
+) -> Result<(), Failure> {
+    let wanted = expiry::planned(client, state, request_of(limits))?;
+    let due = match expiry::preview(client, state, wanted.as_ref()).await {
+        // A damaged directory must not keep anybody from relaxing a rule.
+        Err(error) if consent.yes && !consent.dry_run && !error.is_retryable() => {
+            eprintln!("pando: warning: cannot list the files that are due: {}", shown(error.to_string().as_bytes()));
+            Preview::default()
+        }
+        due => due?,
+    };
+    if consent.dry_run {
+        return print_preview(session, dir, state, &due);
+    }
+    confirm(session, dir, &due, consent.yes)?;
     let rule = expiry::change(client, dir, request_of(limits)).await?;
     let state = GetExpiryResponse { expiry: rule.map(Box::new), ..expiry::read(client, dir).await.unwrap_or_default() };
     if session.json {
-        return print_json(dir, &state);
+        let mut fields = rule_object(dir, &state);
+        fields.extend(object_with(dir, [("due_files", due.files.len().into()), ("due_bytes", bytes_of(&due).into())]));
+        return output::object(fields);
+    }
+    if let Some(above) = &due.above {
+        return output::line(format!("{} is now under the expiry rule of {}.", text_of(dir), text_of(above)));
     }
     let Some(rule) = &state.expiry else { return output::line(format!("{} has no expiry rule.", text_of(dir))) };
     warn_of_obstacle(dir, &state);
@@ -125,7 +181,7 @@ async fn change(session: &Session, client: &Client, dir: &Path, limits: ExpiryLi
 
 fn list(session: &Session, rules: &[(PathBuf, GetExpiryResponse)]) -> Result<(), Failure> {
     if session.json {
-        return rules.iter().try_for_each(|(dir, state)| print_json(dir, state));
+        return rules.iter().try_for_each(|(dir, state)| output::object(rule_object(dir, state)));
     }
     if rules.is_empty() {
         return output::line("None of your directories has an expiry rule. `pando expiry set DIR` gives it one.");
@@ -143,51 +199,74 @@ fn list(session: &Session, rules: &[(PathBuf, GetExpiryResponse)]) -> Result<(),
     Ok(())
 }
 
-async fn preview(
-    session: &Session,
-    client: &Client,
-    dir: &Path,
-    state: &GetExpiryResponse,
-    rule: &Expiry,
-) -> Result<(), Failure> {
-    let (files, kept) = expiry::preview(client, state, rule).await?;
-    let Kept { files: kept_files, unreadable_directories, .. } = kept;
-    let path_of = |file: &Candidate| dir.join(OsStr::from_bytes(&file.path));
-    let word_of = |cause| if cause == Cause::Age { "age" } else { "size" };
-    let bytes = files.iter().fold(0_u64, |sum, (file, _)| sum.saturating_add(file.size));
+fn bytes_of(due: &Preview) -> u64 {
+    due.files.iter().fold(0, |sum, (file, _)| sum.saturating_add(file.size))
+}
+
+fn path_of(dir: &Path, due: &Preview, file: &Candidate) -> PathBuf {
+    due.above.as_deref().unwrap_or(dir).join(OsStr::from_bytes(&file.path))
+}
+
+fn word_of(cause: Cause) -> &'static str {
+    if cause == Cause::Age { "age" } else { "size" }
+}
+
+fn summary(verb: &str, dir: &Path, due: &Preview) -> String {
+    let place = match &due.above {
+        Some(above) => format!("by the rule of {}", text_of(above)),
+        None => format!("from {}", text_of(dir)),
+    };
+    let rest = if due.is_partial { ", and perhaps more that you may not list" } else { "" };
+    format!("{verb} {place}: files {} ({}){rest}.", due.files.len(), bytes_text(bytes_of(due)))
+}
+
+fn print_files(dir: &Path, due: &Preview, most: usize) -> Result<(), Failure> {
+    let row = |(file, cause): &(Candidate, Cause)| {
+        let path = text_of(&path_of(dir, due, file));
+        vec![word_of(*cause).to_owned(), time_text(file.arrived_at), bytes_text(file.size), path]
+    };
+    let rows = Vec::from_iter(due.files.iter().take(most).map(row));
+    if !rows.is_empty() {
+        output::table(&["CAUSE", "ARRIVED (UTC)", "SIZE", "PATH"], &rows)?;
+    }
+    match due.files.len() - rows.len() {
+        0 => Ok(()),
+        more => output::line(format!("and {more} more")),
+    }
+}
+
+fn print_preview(session: &Session, dir: &Path, state: &GetExpiryResponse, due: &Preview) -> Result<(), Failure> {
+    let Kept { files: kept_files, unreadable_directories } = due.kept;
     if session.json {
-        for (file, cause) in &files {
+        for (file, cause) in &due.files {
             let fields = [
                 ("size", file.size.into()),
                 ("arrived_at_ns", file.arrived_at.into()),
                 ("cause", word_of(*cause).into()),
             ];
-            output::object(object_with(&path_of(file), fields))?;
+            output::object(object_with(&path_of(dir, due, file), fields))?;
         }
         let counts = [
-            ("files", files.len().into()),
-            ("bytes", bytes.into()),
+            ("files", due.files.len().into()),
+            ("bytes", bytes_of(due).into()),
             ("kept_files", kept_files.into()),
             ("unreadable_directories", unreadable_directories.into()),
             ("obstacle", obstacle_json(state)),
+            ("rule_above", due.above.as_deref().map(Path::to_string_lossy).into()),
+            ("is_partial", due.is_partial.into()),
         ];
         return output::object(object_with(dir, counts));
     }
-    let row = |(file, cause): &(Candidate, Cause)| {
-        vec![word_of(*cause).to_owned(), time_text(file.arrived_at), bytes_text(file.size), text_of(&path_of(file))]
-    };
-    if !files.is_empty() {
-        output::table(&["CAUSE", "ARRIVED (UTC)", "SIZE", "PATH"], &Vec::from_iter(files.iter().map(row)))?;
-    }
-    output::line(format!("Would delete from {}: files {} ({}).", text_of(dir), files.len(), bytes_text(bytes)))?;
+    print_files(dir, due, usize::MAX)?;
+    output::line(summary("Would delete", dir, due))?;
+    let uid = due.uid;
     if kept_files > 0 {
-        let uid = rule.uid;
         output::line(format!(
             "Kept because the user {uid} may not delete them, or they are hard links from elsewhere: {kept_files}."
         ))?;
     }
     if unreadable_directories > 0 {
-        output::line(format!("Directories that the user {} may not list: {unreadable_directories}.", rule.uid))?;
+        output::line(format!("Directories that the user {uid} may not list: {unreadable_directories}."))?;
     }
     warn_of_obstacle(dir, state);
     Ok(())

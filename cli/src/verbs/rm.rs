@@ -31,6 +31,9 @@ async fn all(client: &Client, args: &RmArgs, report: &Report) -> Result<(), Fail
     for path in &args.paths {
         let outcome = match one(client, path, args.recursive, &report.progress).await {
             Err(error) if args.force && error.errno() == Errno::ENOENT => Ok(()),
+            Err(error) if args.recursive && error.errno() == Errno::ELOOP => {
+                Err(crate::mount_paths::explain_symlink(Failure::from(error).at(path)))
+            }
             other => other.map_err(|error| Failure::from(error).at_one_of(&[path])),
         };
         let outcome =
@@ -45,6 +48,7 @@ async fn all(client: &Client, args: &RmArgs, report: &Report) -> Result<(), Fail
 async fn one(client: &Client, path: &Path, recursive: bool, progress: &Progress) -> pando_client::Result<()> {
     match client.remove_file(path).await {
         Err(error) if recursive && matches!(error.errno(), Errno::EISDIR | Errno::ENOTDIR) => {
+            let client = client.refusing_symlinks()?;
             let removing = client.remove_dir_all_with(path, || progress.add_done(0));
             if !progress.is_shown() {
                 return removing.await;

@@ -131,6 +131,7 @@ async fn for_each_named(
     let mut failures = Failures::default();
     for (dir, name) in crate::snapshot_paths::all_named(dir, names)? {
         let outcome = call(dir, name).await.map_err(Failure::from);
+        let outcome = if session.can_delete { outcome.map_err(crate::mount_paths::explain_symlink) } else { outcome };
         if outcome.is_ok() && session.json {
             output::object(object_with(dir, [("name", name.into())]))?;
         }

@@ -1,4 +1,4 @@
-//! `pando trash on`, and `pando trash ls` without a path. JSON: `path`, `keep_seconds`.
+//! `pando trash on`, and `pando trash ls` without a path. JSON: `path`, `keep_seconds`, `expires_early`.
 //!
 //! `pando trash off|empty`. JSON: `path`.
 //!
@@ -28,7 +28,7 @@ use crate::subtrees;
 
 pub async fn run(session: &Session, client: &Client, command: TrashCommand) -> Result<(), Failure> {
     match command {
-        TrashCommand::On { dir, keep } => on(session, client, &dir, keep).await,
+        TrashCommand::On { dir, keep, expire_early } => on(session, client, &dir, keep, expire_early).await,
         TrashCommand::Off { dir } => off(session, client, &dir).await,
         TrashCommand::Ls { path: None, .. } => list_trashes(session, client).await,
         TrashCommand::Ls { path: Some(path), recursive } => list_entries(session, client, &path, recursive).await,
@@ -37,11 +37,27 @@ pub async fn run(session: &Session, client: &Client, command: TrashCommand) -> R
     }
 }
 
-async fn on(session: &Session, client: &Client, dir: &Path, keep: Duration) -> Result<(), Failure> {
-    client.set_trash(dir, Some(keep)).await?;
+fn print_json(dir: &Path, keep: Duration, expires_early: bool) -> Result<(), Failure> {
+    output::object(object_with(dir, [("keep_seconds", keep.as_secs().into()), ("expires_early", expires_early.into())]))
+}
+
+fn time_kept(keep: Duration, expires_early: bool) -> String {
+    duration::show(keep) + if expires_early { ", or until space is low" } else { "" }
+}
+
+async fn on(
+    session: &Session,
+    client: &Client,
+    dir: &Path,
+    keep: Duration,
+    expires_early: bool,
+) -> Result<(), Failure> {
+    pando_client::internal::set_trash(client, dir, Some(keep), expires_early).await?;
     match session.json {
-        true => output::object(object_with(dir, [("keep_seconds", keep.as_secs().into())])),
-        false => output::line(format!("Deletions in {} are kept for {}.", text_of(dir), duration::show(keep))),
+        true => print_json(dir, keep, expires_early),
+        false => {
+            output::line(format!("Deletions in {} are kept for {}.", text_of(dir), time_kept(keep, expires_early)))
+        }
     }
 }
 
@@ -74,9 +90,7 @@ async fn list_trashes(session: &Session, client: &Client) -> Result<(), Failure>
     subtrees::update_paths(client, trashes.iter_mut().map(|trash| (trash.subtree, &mut trash.path))).await;
     trashes.sort_by(|one, other| one.path.cmp(&other.path));
     if session.json {
-        return trashes
-            .iter()
-            .try_for_each(|it| output::object(object_with(&it.path, [("keep_seconds", it.keep.as_secs().into())])));
+        return trashes.iter().try_for_each(|it| print_json(&it.path, it.keep, it.expires_early));
     }
     if trashes.is_empty() && !client.trashes().is_empty() {
         return output::line("None of your directories has a trash. An administrator can run `pando trash on DIR`.");
@@ -84,7 +98,8 @@ async fn list_trashes(session: &Session, client: &Client) -> Result<(), Failure>
     if trashes.is_empty() {
         return output::line("No directory has a trash. `pando trash on DIR` gives it one.");
     }
-    let rows: Vec<_> = trashes.iter().map(|trash| vec![text_of(&trash.path), duration::show(trash.keep)]).collect();
+    let rows: Vec<_> =
+        trashes.iter().map(|trash| vec![text_of(&trash.path), time_kept(trash.keep, trash.expires_early)]).collect();
     output::table(&["DIRECTORY", "KEEPS"], &rows)
 }
 

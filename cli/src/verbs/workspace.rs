@@ -88,7 +88,8 @@ async fn connect(entry: &MountEntry) -> Result<Option<(Link, Status)>, Failure> 
 
 fn died(at: &Path, cure: &str) -> Failure {
     Failure::Local(format!(
-        "{}: the workspace has expired or its process was killed, and its changes are lost: {cure}",
+        "{}: the workspace has expired, and `pando clone --list` shows its tree if that had changes; or its process was \
+         killed, and they are lost: {cure}",
         text_of(at)
     ))
 }
@@ -236,6 +237,7 @@ fn status_object(at: &Path, status: Option<&Status>) -> serde_json::Map<String, 
         output::put_name(&mut object, "promotes_to", status.target.as_encoded_bytes());
         object.insert("pid".to_owned(), status.pid.into());
         object.insert("expires_ns".to_owned(), status.expires_ns.into());
+        object.insert("not_expired_because".to_owned(), status.unexpired.clone().into());
     }
     object
 }
@@ -246,6 +248,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     let mut devices = std::collections::BTreeSet::new();
     entries.retain(|entry| entry.is_of_job() && is_own(entry) && devices.insert(entry.device.clone()));
     let mut rows = Vec::new();
+    let mut notes = Vec::new();
     for entry in entries {
         // The tree of `pando run` is no workspace.
         let Ok(found) = connect(&entry).await else { continue };
@@ -253,11 +256,18 @@ async fn list(session: &Session) -> Result<(), Failure> {
         if session.json {
             output::object(status_object(&entry.point, status.as_ref()))?;
         }
+        if let Some(cause) = status.as_ref().and_then(|status| status.unexpired.as_ref()) {
+            notes.push(format!("{} stays open, because its tree could not be kept: {cause}", text_of(&entry.point)));
+        }
         let details = status.as_ref().map_or([(); 4].map(|()| "-".to_owned()), |status| {
             let [base, target] = [&status.base, &status.target].map(|path| text_of(&PathBuf::from(path)));
             [base, target, status.pid.to_string(), time_text(status.expires_ns)]
         });
         rows.push([text_of(&entry.point), state_of(status.as_ref()).to_owned()].into_iter().chain(details).collect());
     }
-    if session.json { Ok(()) } else { output::table(&["DIR", "STATE", "FROM", "PROMOTES TO", "PID", "EXPIRES"], &rows) }
+    if session.json {
+        return Ok(());
+    }
+    output::table(&["DIR", "STATE", "FROM", "PROMOTES TO", "PID", "EXPIRES"], &rows)?;
+    notes.into_iter().try_for_each(output::line)
 }

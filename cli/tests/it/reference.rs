@@ -27,7 +27,7 @@ Flags, configuration files, settings and `loadgen` all accept these formats.
 | kind | examples | notes |
 |---|---|---|
 | size | `4096`, `64K`, `1.5G`, `2Gi`, `64.0 KiB` | All units, even `KB`, are powers of 1024. A plain number uses the flag's default unit, usually bytes. |
-| duration | `500ms`, `2s`, `1.5h`, `1h 30m`, `7d`, `6mo`, `1y` | A plain number uses the default unit of the flag or setting, usually seconds. Both `m` and `M` mean minutes. A month is 30.44 days. |
+| duration | `500ms`, `2s`, `1.5h`, `1h 30m`, `7d`, `6mo`, `1y` | A plain number uses the default unit of the flag or setting, usually seconds. `m` means minutes, and `M` is refused. A month is 30.44 days. |
 | address | `10.0.0.1:7100`, `mon1`, `[::1]:7100` | A mon's default port is 7100. Separate several mons with commas. |
 | path in the cluster | `/ml/data` | Starts at the cluster's root, even without a leading `/`, and [even inside a mount](mount.md#commands-inside-a-mount). |
 | local path in a flag or file | `/srv/mon`, `~/mon` | `~` is your home directory, unless the literal path exists in the current directory. |

@@ -223,7 +223,7 @@ impl SnapshotCache {
             let loading = async {
                 let entries = page.entries.iter().map(|other| if other.name == name { &entry } else { other });
                 let mut answer =
-                    ReaddirResponse { entries: entries.cloned().collect(), end: page.is_last, path_time: 0 };
+                    ReaddirResponse { entries: entries.cloned().collect(), end: page.is_last, ..Default::default() };
                 load_bodies(disk, &mut answer.entries).await;
                 self.pages(client, dir, |pages| pages.add(&seen(client, dir), &page.after, &answer, true));
             };
@@ -310,7 +310,7 @@ impl SnapshotCache {
         let ReaddirResponse { entries, end: is_last, .. } = match (own_answer, cached()) {
             (Some(answer), _) => answer?,
             (None, Some(page)) => {
-                ReaddirResponse { entries: page.entries_after(after).to_vec(), end: page.is_last, path_time: 0 }
+                ReaddirResponse { entries: page.entries_after(after).to_vec(), end: page.is_last, ..Default::default() }
             }
             // The fetch of another caller has failed.
             (None, None) => Box::pin(self.list(client, dir, after, false)).await?,

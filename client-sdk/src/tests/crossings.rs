@@ -299,6 +299,7 @@ async fn r15_a_listing_has_the_attributes_of_other_subtree_roots() {
         let answer = match op(seen) {
             Op::Readdir(_) => Answer::Readdir(ReaddirResponse {
                 path_time: 0,
+                is_temporary_clone: false,
                 entries: vec![
                     entry("file", FileKind::File, Some(attr())),
                     entry("gone", FileKind::Directory, None),
@@ -345,9 +346,11 @@ async fn a_listing_without_search_permission_has_no_attributes() {
             ..DirEntry::default()
         };
         vec![Act::Answer(match op(seen) {
-            Op::Readdir(_) => {
-                Answer::Readdir(ReaddirResponse { entries: (1..=1000).map(entry).collect(), end: true, path_time: 0 })
-            }
+            Op::Readdir(_) => Answer::Readdir(ReaddirResponse {
+                entries: (1..=1000).map(entry).collect(),
+                end: true,
+                ..Default::default()
+            }),
             _ => Answer::Error(ProtoError::posix(Errno::EACCES).to_rpc_status()),
         })]
     })

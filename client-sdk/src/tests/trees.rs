@@ -134,7 +134,7 @@ impl Model {
                     kind: self.kind(*ino).into(),
                     ..DirEntry::default()
                 });
-                Ok(Answer::Readdir(ReaddirResponse { entries: entries.collect(), end: true, path_time: 0 }))
+                Ok(Answer::Readdir(ReaddirResponse { entries: entries.collect(), end: true, ..Default::default() }))
             }
             Op::Unlink(request) => {
                 self.remove(request.target.as_ref().unwrap(), false).map(|()| Answer::Unlink(UnlinkResponse {}))

@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pando_cluster_map::Feature;
+use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{RemovalManner, Remover};
 use pando_proto::mon::SetTrashRequest;
 use pando_proto::{Errno, SubtreeId};
@@ -57,6 +58,8 @@ pub struct Trash {
     pub path: PathBuf,
     /// The time for which deletions are kept.
     pub keep: Duration,
+    /// The oldest entries expire early when space is low.
+    pub expires_early: bool,
 }
 
 /// The reason for which a client removes names. A restore tells one deletion from another by it (R116).
@@ -73,10 +76,22 @@ pub enum RemovalPurpose {
     Cleanup,
 }
 
+/// Does as [`Client::set_trash`]. With `expires_early`, the oldest entries end when space is low.
+pub async fn set(client: &Client, dir: &Path, keep: Option<Duration>, expires_early: bool) -> Result<()> {
+    if keep.is_some_and(|keep| !(Duration::from_secs(1)..=pando_cluster_map::MAX_TRASH_TIME).contains(&keep)) {
+        return Err(Error::with_message(Errno::EINVAL, "a trash keeps deletions for 1 s to 10 years"));
+    }
+    let mons = client.mons_for(if expires_early { Feature::LastingTrashes } else { Feature::Trash })?;
+    let Some(subtree) = client.subtree_of_root(mons, dir, keep.is_some()).await? else { return Ok(()) };
+    let keep_seconds = Some(keep.map_or(0, |keep| keep.as_secs()));
+    let request = SetTrashRequest { subtree: subtree.0, keep_seconds, empties: false, expires_early };
+    client.await_map(mons.admin().set_trash(request).await?).await
+}
+
 impl Client {
     /// Describes this program for a removal, if the cluster has ever had a trash. The session stands for the process (R116).
     pub(crate) fn remover(&self) -> Option<Remover> {
-        self.map().trash?;
+        self.map().trash.as_ref()?;
         let (process, manner) = match self.removal_purpose {
             RemovalPurpose::Named => (1, RemovalManner::Named),
             RemovalPurpose::Tree => (1, RemovalManner::Recursive),
@@ -93,6 +108,7 @@ impl Client {
             subtree,
             path: OsString::from_vec(map.path_of(subtree)).into(),
             keep: Duration::from_secs(seconds),
+            expires_early: map.subtrees[&subtree].trash_expires_early,
         };
         let seconds = map.subtrees.iter().map(|(id, subtree)| (*id, subtree.trash_seconds));
         let mut trashes: Vec<Trash> = seconds.filter(|(_, seconds)| *seconds > 0).map(describe).collect();
@@ -130,16 +146,7 @@ impl Client {
     ///
     /// Errors: ENOENT, ENOTDIR, EPERM, EACCES; EBUSY if the cluster has `max_subtrees` subtrees that it needs.
     pub async fn set_trash(&self, dir: impl AsRef<Path>, keep: Option<Duration>) -> Result<()> {
-        if keep.is_some_and(|keep| !(Duration::from_secs(1)..=pando_cluster_map::MAX_TRASH_TIME).contains(&keep)) {
-            return Err(Error::with_message(Errno::EINVAL, "a trash keeps deletions for 1 s to 10 years"));
-        }
-        let mons = self.mons_for(Feature::Trash)?;
-        let Some(subtree) = self.subtree_of_root(mons, dir.as_ref(), keep.is_some()).await? else { return Ok(()) };
-        let keep_seconds = Some(keep.map_or(0, |keep| keep.as_secs()));
-        self.await_map(
-            mons.admin().set_trash(SetTrashRequest { subtree: subtree.0, keep_seconds, empties: false }).await?,
-        )
-        .await
+        set(self, dir.as_ref(), keep, false).await
     }
 
     /// Ends all entries of the trash of a directory, and of the trashes below it, for good. Their space becomes free in
@@ -149,7 +156,9 @@ impl Client {
     pub async fn empty_trash(&self, dir: impl AsRef<Path>) -> Result<()> {
         let dir = dir.as_ref();
         let mons = self.mons_for(Feature::Trash)?;
-        let subtree = self.subtree_of_root(mons, dir, false).await?;
+        // The root needs no lookup, which a mount with data that wait for space could refuse (R61).
+        let subtree =
+            if dir == Path::new("/") { Some(ROOT_SUBTREE) } else { self.subtree_of_root(mons, dir, false).await? };
         let map = mons.get_map(pando_proto::Epoch(0)).await?;
         let is_own = |id: &SubtreeId| {
             map.subtrees.get(id).is_some_and(|subtree| subtree.has_had_trash()) || map.trash_over(*id).is_none()
@@ -158,7 +167,7 @@ impl Client {
             let text = "has no trash of its own: name a directory that `pando trash ls` lists";
             return Err(Error::with_message(Errno::EINVAL, text).at(dir.as_os_str().as_bytes()));
         };
-        let request = SetTrashRequest { subtree: subtree.0, keep_seconds: None, empties: true };
+        let request = SetTrashRequest { subtree: subtree.0, empties: true, ..SetTrashRequest::default() };
         self.await_map(mons.admin().set_trash(request).await?).await
     }
 }

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_mds_core::restore::MAX_LEVELS;
 pub(super) use pando_mds_core::restore::{Entries, Entry};
-use pando_proto::mds::{self, ReadTrashRequest, ReadTrashResponse};
+use pando_proto::mds::{self, ReadTrashRequest, ReadTrashResponse, ReaddirRequest};
 use pando_proto::{Errno, holds_uploads};
 
-use crate::client::call;
+use crate::client::{call, request};
 use crate::path::Checked;
 use crate::{Client, Dir, Error, ReadDirOptions, Result, path};
 
@@ -42,6 +42,17 @@ pub(super) struct Place {
     /// The removed directories between that one and this one, the last of which is this one.
     pub below: Vec<Arc<Entry>>,
     pub path: PathBuf,
+    /// The last rename of a directory above the subtree of the living one. Earlier entries are only for their owners and root.
+    pub moved_at: i64,
+}
+
+/// Returns the path time of a directory (R163), or 0 if it does not matter or the caller may not list the directory.
+async fn path_time(client: &Client, dir: &Path) -> Result<i64> {
+    let Some(dir) = &path::check(dir).ok().filter(|_dir| crate::internal::uid_of(client) != 0) else { return Ok(0) };
+    match call!(client, dir, Readdir, request!(client, dir, ReaddirRequest { limit: 1, ..ReaddirRequest::default() })) {
+        Err(error) if is_out_of_reach(&error) => Ok(0),
+        page => Ok(page?.path_time),
+    }
 }
 
 /// Returns true if an error only says that a directory is not there for the caller.
@@ -76,12 +87,15 @@ fn path_from(names: &[&OsStr]) -> PathBuf {
 impl Place {
     /// Returns the living directory at a path, if the caller can reach one.
     pub async fn living(client: &Client, names: &[&OsStr]) -> Result<Option<Self>> {
-        let path = path_from(names);
-        match client.open_dir(&path).await {
-            Ok(dir) => Ok(Some(Self { dir, below: Vec::new(), path })),
+        match Self::open(client, path_from(names)).await {
             Err(error) if is_out_of_reach(&error) => Ok(None),
-            Err(error) => Err(error),
+            place => place.map(Some),
         }
+    }
+
+    pub async fn open(client: &Client, path: PathBuf) -> Result<Self> {
+        let (dir, moved_at) = tokio::try_join!(client.open_dir(&path), path_time(client, &path))?;
+        Ok(Self { dir, below: Vec::new(), path, moved_at })
     }
 
     pub fn path_of(&self, name: &[u8]) -> PathBuf {
@@ -96,13 +110,13 @@ impl Place {
     /// Returns the place of a removed directory in this one.
     pub fn enter(&self, entry: &Entry) -> Self {
         let below = self.below.iter().cloned().chain([Arc::new(entry.clone())]).collect();
-        Self { dir: self.dir.clone(), below, path: self.path_of(&entry.key.name) }
+        Self { dir: self.dir.clone(), below, path: self.path_of(&entry.key.name), ..*self }
     }
 
     /// Returns the directory above this removed one.
     pub fn leave(&self) -> Option<Self> {
         let (_, below) = self.below.split_last()?;
-        Some(Self { dir: self.dir.clone(), below: below.to_vec(), path: self.path.parent()?.to_owned() })
+        Some(Self { dir: self.dir.clone(), below: below.to_vec(), path: self.path.parent()?.to_owned(), ..*self })
     }
 
     pub async fn read(&self, request: ReadTrashRequest) -> Result<ReadTrashResponse> {
@@ -120,7 +134,13 @@ impl Place {
         let client = self.dir.client();
         let below = way.iter().map(|entry| entry.key.clone()).collect();
         let dir: &Checked = self.dir.checked();
-        let request = ReadTrashRequest { caller: client.caller(), target: Some(dir.target()), below, ..request };
+        let request = ReadTrashRequest {
+            caller: client.caller(),
+            target: Some(dir.target()),
+            below,
+            moved_at: self.moved_at,
+            ..request
+        };
         call!(client, dir, ReadTrash, request).map_err(|error| error.only_at(self.path.as_os_str().as_bytes()))
     }
 
@@ -156,13 +176,18 @@ impl Place {
 
     /// Returns the living directories in this living one.
     async fn living_children(&self) -> Result<Vec<Self>> {
+        let client = self.dir.client();
+        let map = client.map();
         let mut children = Vec::new();
         let listing = async {
             let mut names = self.dir.read_dir_with(ReadDirOptions::default()).await?;
             while let Some(entry) = names.next_entry().await? {
                 if entry.kind() == crate::FileKind::Directory && !holds_uploads(entry.name()) {
                     let dir = self.dir.child(entry.name(), entry.ino());
-                    children.push(Self { dir, below: Vec::new(), path: self.path_of(entry.name()) });
+                    let path = self.path_of(entry.name());
+                    let is_subtree = map.subtrees.values().any(|subtree| subtree.root.0 == entry.ino());
+                    let moved_at = if is_subtree { path_time(client, &path).await? } else { 0 };
+                    children.push(Self { dir, below: Vec::new(), path, moved_at: moved_at.max(self.moved_at) });
                 }
             }
             Ok(())

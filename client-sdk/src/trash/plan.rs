@@ -154,7 +154,7 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
-    /// Counts the names that are left out, and those that come back although they are uncertain.
+    /// Counts the names that are left out.
     fn count_choices(&mut self) {
         let count = |choice: RestoreChoice| self.left_out.iter().filter(|entry| entry.choice == choice).count() as u64;
         self.outcome.older = count(RestoreChoice::Older);
@@ -164,11 +164,7 @@ impl<'a> Plan<'a> {
         self.outcome.existing = count(RestoreChoice::Existing);
         self.outcome.other_permissions = count(RestoreChoice::OtherPermissions);
         self.outcome.may_be_incomplete |= count(RestoreChoice::TooDeep) > 0;
-        for folder in self.folders.iter().filter(|folder| !folder.is_skipped) {
-            let own = folder.restored_removal();
-            let entries = folder.entries().chain(own);
-            self.outcome.uncertain += entries.filter(|entry| entry.is_uncertain).count() as u64;
-        }
+        self.outcome.uncertain = count(RestoreChoice::Uncertain);
     }
 
     /// Gives the copy the other path. It is the only file of the first folder, or the second folder.

@@ -20,7 +20,7 @@ use crate::{Client, Result};
 pub enum RestoreChoice {
     /// The name comes back.
     Restored,
-    /// The name comes back, although an earlier deletion may have removed it.
+    /// The name is left out, because an earlier deletion may have removed it. See [`RestoreOptions::takes_uncertain`].
     Uncertain,
     /// The name is left out, because its removal was no part of the deletion.
     Separate,
@@ -74,6 +74,7 @@ impl PlannedEntry {
     pub(super) fn left_out(LeftOut { path, entry, why }: LeftOut) -> Self {
         let choice = match why {
             Omission::Separate => RestoreChoice::Separate,
+            Omission::Uncertain => RestoreChoice::Uncertain,
             Omission::Older => RestoreChoice::Older,
             Omission::Forbidden => RestoreChoice::Forbidden,
             Omission::Existing => RestoreChoice::Existing,
@@ -85,7 +86,7 @@ impl PlannedEntry {
     }
 
     fn restored(path: PathBuf, entry: &Entry) -> Self {
-        Self::of(path, entry, if entry.is_uncertain { RestoreChoice::Uncertain } else { RestoreChoice::Restored })
+        Self::of(path, entry, RestoreChoice::Restored)
     }
 }
 

@@ -36,6 +36,9 @@ pub struct RestoreOptions {
     pub since: Duration,
     /// All entries of that time come back, also those that were no part of the last deletion.
     pub of_all_programs: bool,
+    /// The entries that only may belong to the deletion come back too. One of them may be an old journal, which can damage
+    /// its database.
+    pub takes_uncertain: bool,
     /// The path that the copy gets instead of the old one. Its directory has to exist. If it ends with `/`, it is the
     /// directory for a file. A file that still has a living name is then copied. Otherwise it gets a further name.
     pub to: Option<PathBuf>,
@@ -47,7 +50,14 @@ pub struct RestoreOptions {
 
 impl Default for RestoreOptions {
     fn default() -> Self {
-        Self { since: DEFAULT_SINCE, of_all_programs: false, to: None, merges: false, ino: None }
+        Self {
+            since: DEFAULT_SINCE,
+            of_all_programs: false,
+            takes_uncertain: false,
+            to: None,
+            merges: false,
+            ino: None,
+        }
     }
 }
 
@@ -69,7 +79,7 @@ pub struct Restored {
     pub separate: u64,
     /// The number of files that were left out because a put or a rename had replaced them, at about the time of the deletion.
     pub replaced: u64,
-    /// The number of entries that came back although an earlier deletion may have removed them.
+    /// The number of entries that were left out because an earlier deletion may have removed them.
     /// [`plan_restore`](Client::plan_restore) names them.
     pub uncertain: u64,
     /// The number of directories that were left out because a later one with their path has other permissions.

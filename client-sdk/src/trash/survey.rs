@@ -13,14 +13,14 @@ use super::content::read_dir_xattrs;
 use super::place::{PARALLEL_PLACES, Place, find_removals, names_of, nothing_kept};
 use super::plan::{forbidden, refusal};
 use super::restore::{DEFAULT_SINCE, RestoreOptions};
-use crate::{Client, Dir, Result};
+use crate::{Client, Result};
 
 /// See the [module](self).
 pub(super) struct Survey<'a> {
     client: &'a Client,
     pub history: History,
     /// The living directories from which entries were read.
-    living: BTreeMap<DirId, Dir>,
+    living: BTreeMap<DirId, Place>,
 }
 
 impl<'a> Survey<'a> {
@@ -46,11 +46,12 @@ impl<'a> Survey<'a> {
     async fn begin(&mut self, path: &Path, options: &RestoreOptions) -> Result<Request> {
         let client = self.client;
         let names = names_of(path)?;
-        client.map().trash.ok_or_else(|| nothing_kept(client, path))?;
+        client.map().trash.as_ref().ok_or_else(|| nothing_kept(client, path))?;
         let mut request = Request {
             uid: client.caller().map_or(0, |caller| caller.uid),
             since: i64::try_from(options.since.as_nanos()).unwrap_or(i64::MAX),
             is_by_time: options.of_all_programs || options.since != DEFAULT_SINCE,
+            takes_uncertain: options.takes_uncertain,
             is_elsewhere: options.to.is_some(),
             merges: options.merges,
             ..Request::default()
@@ -82,7 +83,7 @@ impl<'a> Survey<'a> {
 
     fn add(&mut self, place: &Place) -> DirId {
         let living = self.history.add_living(place.path.ancestors().nth(place.below.len()).unwrap_or(&place.path));
-        self.living.entry(living).or_insert_with(|| place.dir.clone());
+        self.living.entry(living).or_insert_with(|| place.clone());
         place.below.iter().fold(living, |parent, entry| self.history.add_removed(parent, entry))
     }
 
@@ -97,9 +98,9 @@ impl<'a> Survey<'a> {
         below.reverse();
         let living = match self.living.get(&base) {
             Some(known) => known.clone(),
-            None => self.client.open_dir(&self.history[base].path).await?,
+            None => Place::open(self.client, self.history[base].path.clone()).await?,
         };
-        Ok(Place { dir: living, below, path: self.history[dir].path.clone() })
+        Ok(Place { below, path: self.history[dir].path.clone(), ..living })
     }
 
     async fn read(&mut self, reads: Reads) -> Result<()> {

@@ -52,7 +52,7 @@ pub struct Context {
     pub limits: Option<Limits>,
     /// The limit of the caller's user for locks on the operation's inode (R88).
     pub lock_limit: Option<LockLimit>,
-    /// The way in which deletions are kept (R99). `None` in a client's copy, on a full pool, and without any trash.
+    /// The way in which deletions are kept (R99). `None` in a client's copy, and without any trash.
     pub keeping: Option<Keeping>,
     /// The cluster allows no new ACLs (R101). An entry of a log has succeeded already.
     pub refuses_acls: bool,

@@ -83,6 +83,8 @@ pub struct Excerpt {
 pub trait Identity {
     /// Returns true if the identity may read in a subtree.
     fn may_read_in(&self, subtree: SubtreeId) -> bool;
+    /// Returns true if the identity has a right to this very subtree, and not only to one above it.
+    fn has_own_right(&self, subtree: SubtreeId) -> bool;
     /// Returns the token by which the identity reads the objects of a file (R76).
     fn read_token(&self, map: &ClusterMap, epoch: Epoch, ino: Ino, inode: &Inode) -> Option<ObjectToken>;
 }

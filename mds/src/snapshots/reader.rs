@@ -24,6 +24,10 @@ impl Identity for Permit {
         Permit::may_read_in(self, subtree)
     }
 
+    fn has_own_right(&self, subtree: SubtreeId) -> bool {
+        Permit::has_own_right(self, subtree)
+    }
+
     fn read_token(&self, map: &ClusterMap, epoch: Epoch, ino: Ino, inode: &InodeRecord) -> Option<ObjectToken> {
         self.token(map.token_key.as_ref()?, epoch, ino, inode, false)
     }

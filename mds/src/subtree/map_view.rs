@@ -62,8 +62,7 @@ impl MapView {
 
     /// Returns the way in which the deletions of this moment are kept.
     pub fn keeping(&self, now: i64, full_pgs: &FullPgs) -> Option<Keeping> {
-        // I9: on a full pool, a deletion has to free its space.
-        if full_pgs.is_any_pool_full() { None } else { Some(self.trash?.keeping(&self.map, now)) }
+        Some(self.trash.as_ref()?.keeping(&self.map, now, full_pgs.is_any_pool_full()))
     }
 
     /// Returns the time of the cluster at a moment of the rank's clock (R165).

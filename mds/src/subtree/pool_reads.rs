@@ -118,7 +118,13 @@ impl Subtree {
                 Box::pin(async move { reader.run(|context| read.run(context)).await.map(Reply::GetUsage) })
             }
             (Op::ReadTrash(request), Some(Reply::ReadTrash(found))) => {
-                let read = TrashRead { request: request.clone(), dir: Ino(found.ino), subtree, now: self.now };
+                let read = TrashRead {
+                    request: request.clone(),
+                    dir: Ino(found.ino),
+                    subtree,
+                    now: self.now,
+                    moved_at: found.moved_at,
+                };
                 let reader = self.reader_for(&job);
                 let ways = Rc::clone(self.pool_reads.trash_ways.get_or_init(Rc::default));
                 Box::pin(async move {

@@ -50,13 +50,20 @@ impl Space<'_> {
             if frees_space(&change.writes) {
                 self.put_off(&change.writes)?;
             }
-            let text =
-                "the cluster is full, and snapshots or clones keep this file: remove some, as with `pando snapshot rm`";
-            return Err(if stores_version(&change.writes) {
-                Error::new(Reason::NoSpace, text)
-            } else {
-                Error::no_space()
-            });
+            let text = match (
+                stores_version(&change.writes),
+                enters_trash(&change.writes) && frees_space(&change.writes),
+            ) {
+                (_, true) => {
+                    "the cluster is full, and has no room to keep this deletion in the trash: run `pando trash empty DIR`, \
+                     or delete for good after `pando trash off DIR`"
+                }
+                (true, false) => {
+                    "the cluster is full, and snapshots or clones keep this file: remove some, as with `pando snapshot rm`"
+                }
+                (false, false) => return Err(Error::no_space()),
+            };
+            return Err(Error::new(Reason::NoSpace, text));
         }
         Ok(false)
     }
@@ -107,8 +114,8 @@ impl Space<'_> {
         }
     }
 
-    /// True if the pool would refuse the writes. The pool accepts writes that free space. A deletion that stores a
-    /// version for a snapshot frees nothing, and may use only the first half of the reserve.
+    /// True if the pool would refuse the writes. The pool accepts writes that free space. A deletion that a snapshot
+    /// or a trash keeps frees nothing, and may use only the first half of the reserve.
     pub fn is_lacking_for(&self, writes: &[Write]) -> bool {
         self.is_any_full(writes) && !frees_space(writes) || self.log_needs_reserve(writes)
     }
@@ -130,7 +137,8 @@ impl Space<'_> {
 
     /// True if these writes of a log fit only into the reserve for deletes.
     pub fn log_needs_reserve(&self, writes: &[Write]) -> bool {
-        self.fullness_for(writes) == Fullness::Exhausted && (!frees_space(writes) || stores_version(writes))
+        self.fullness_for(writes) == Fullness::Exhausted
+            && (!frees_space(writes) || stores_version(writes) || enters_trash(writes))
     }
 
     /// Finds space for writes of a log. Returns false if they would take the last space from the deletes.
@@ -158,14 +166,14 @@ impl Space<'_> {
         self.full_pgs.borrow_reserve_for_fill(slice, self.map)
     }
 
-    /// Returns the space of the inodes that a change deletes to the fills. A version would keep that space.
+    /// Returns the space of the inodes that a change deletes to the fills. A version or a trash would keep that space.
     pub fn note_deletes(&self, change: &Change) {
         if self.full_pgs.is_empty() {
             return;
         }
         for (ino, inode) in change.inodes() {
-            let is_version = |write: &Write| matches!(write.key, Key::Version(of, VersionKind::Until(_)) if of == ino);
-            if inode.is_none() && !change.writes.iter().any(is_version) {
+            let is_kept = |write: &Write| matches!(write.key, Key::Version(of, VersionKind::Until(_)) | Key::SavedInode(of) if of == ino);
+            if inode.is_none() && !change.writes.iter().any(is_kept) {
                 self.full_pgs.note_deleted(ino);
             }
         }
@@ -186,6 +194,11 @@ impl Space<'_> {
 
 fn stores_body(writes: &[Write]) -> bool {
     writes.iter().any(|write| write.key.file_of_body().is_some() && write.value.is_some())
+}
+
+/// True if the writes keep a removed name in a trash (R99).
+fn enters_trash(writes: &[Write]) -> bool {
+    writes.iter().any(|write| matches!(write.key, Key::RemovedName(..)))
 }
 
 /// True if the writes keep an earlier state for a snapshot (R104).

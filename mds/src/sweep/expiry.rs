@@ -10,7 +10,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::{LocalBoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use pando_cluster_map::ClusterMap;
-use pando_mds_core::expiry::Expirer;
+use pando_mds_core::expiry::{Expirer, Slots};
 use pando_proto::{Error, SubtreeId, shown};
 use tokio::time::{sleep, timeout};
 
@@ -28,12 +28,13 @@ type Running = RefCell<BTreeMap<SubtreeId, Option<Error>>>;
 pub(super) struct ExpiryJob<'a> {
     sweep: &'a Sweep,
     running: Rc<Running>,
+    slots: Slots,
     work: FuturesUnordered<LocalBoxFuture<'a, ()>>,
 }
 
 impl<'a> ExpiryJob<'a> {
     pub fn new(sweep: &'a Sweep) -> Self {
-        Self { sweep, running: Rc::default(), work: FuturesUnordered::new() }
+        Self { sweep, running: Rc::default(), slots: Slots::default(), work: FuturesUnordered::new() }
     }
 }
 
@@ -83,7 +84,7 @@ impl ClusterJob for ExpiryJob<'_> {
     async fn pass(&mut self, map: &Arc<ClusterMap>, status: &JobStatus) -> bool {
         for top in map.subtrees.keys().copied() {
             if !self.running.borrow().contains_key(&top)
-                && let Some(expirer) = Expirer::new(map, top)
+                && let Some(expirer) = Expirer::new(map, top, &self.slots)
             {
                 self.running.borrow_mut().insert(top, None);
                 self.work.push(Box::pin(run_rule(self.sweep, top, expirer, Rc::clone(&self.running), status.clone())));

@@ -41,11 +41,13 @@ impl ClusterJob for ScheduleJob<'_> {
 
     async fn pass(&mut self, map: &Arc<ClusterMap>, status: &JobStatus) -> bool {
         let Sweep { deps, clock, .. } = self.sweep;
-        let removed = match expired_snapshots(map, clock.wall_nanos()) {
+        let due = self.schedules.due(map, self.sweep.now());
+        let now = clock.wall_nanos();
+        let removed = match expired_snapshots(map, now).or_else(|| self.schedules.make_room(map, now)) {
             Some(removal) => deps.backends.mons.change_snapshots(Change::Remove(removal)).await,
             None => Ok(()),
         };
-        for subtree in self.schedules.due(map, self.sweep.now()) {
+        for subtree in due {
             status.note_progress();
             let now = clock.wall_nanos();
             match self.make_snapshot(map, subtree, now).await {

@@ -131,6 +131,7 @@ async fn r100_a_pass_frees_the_ended_entries_and_only_a_whole_one_reports_the_re
 async fn r100_entries_end_early_only_when_space_is_short() {
     let (world, sweep, status) = start();
     put_in_trash(&world, 5, i64::MAX);
+    world.edit(|map| subtree_in(map, 2).trash_expires_early = true);
     let before = world.maps.current();
     let mut job = TrashJob::new(&sweep);
     assert!(job.pass(&before, &status).await);
@@ -247,10 +248,13 @@ async fn r117_a_schedule_rests_after_a_failure_and_does_not_replace_a_removed_sn
     assert_eq!(pass_after(1).await, (true, 0));
 
     world.add_snapshot(Snapshot { expires: 1, ..wanted("old") });
+    for name in ["second", "third"] {
+        world.add_snapshot(Snapshot { expires: 2, ..wanted(name) });
+    }
     world.plan("remove", Refused(Reason::Timeout));
     assert_eq!(pass_after(0).await, (false, 1));
-    // I9: a full cluster makes no snapshot, but removes the old one.
+    // I9: a full cluster makes no snapshot, but removes the one that has its successors.
     fill_up(&sweep);
     assert_eq!(pass_after(100).await, (false, 1));
-    assert_eq!(world.maps.current().snapshots_of(TEAM).count(), 0);
+    assert_eq!(world.maps.current().snapshots_of(TEAM).count(), 2);
 }

@@ -1,4 +1,4 @@
-//! The job that deletes the entries of all trashes that have ended, and ends the oldest ones when space is low (R100).
+//! The job that deletes the entries of all trashes that have ended, and ends the oldest ones of some when space is low (R100).
 
 use std::cell::RefCell;
 use std::sync::Arc;

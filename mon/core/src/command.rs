@@ -292,6 +292,8 @@ impl Command {
                 Some(Feature::TeamLimits)
             }
             Self::SetQuota(_) | Self::ReportQuota(_) => Some(Feature::Quotas),
+            Self::SetTrash(set) if set.expires_early => Some(Feature::LastingTrashes),
+            Self::DropTrash(drop) if drop.spares_others => Some(Feature::LastingTrashes),
             Self::SetTrash(_) | Self::DropTrash(_) => Some(Feature::Trash),
             Self::ChangeSnapshots(request) if matches!(request.change, Some(SnapshotChange::Lock(_))) => {
                 Some(Feature::SnapshotLocks)

@@ -116,6 +116,8 @@ pub enum Feature {
     Evictions,
     /// The ages of an expiry rule have the form in which S3 has got them.
     LifecycleForms,
+    /// Only the trashes that ask for it expire early, and an emptied trash stays empty after a merge (R99, R100).
+    LastingTrashes,
 }
 
 impl Feature {
@@ -172,7 +174,11 @@ impl Feature {
             | Self::AmendedCreations
             | Self::WholePuts
             | Self::Expiry => 4,
-            Self::DeclinedRecalls | Self::CloneLinks | Self::Evictions | Self::LifecycleForms => 5,
+            Self::DeclinedRecalls
+            | Self::CloneLinks
+            | Self::Evictions
+            | Self::LifecycleForms
+            | Self::LastingTrashes => 5,
         }
     }
 }

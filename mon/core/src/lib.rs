@@ -96,4 +96,4 @@ pub use teams::MovedDirectory;
 pub use teams::shortage::snapshot_shortage;
 pub use times::{MAX_STEP_NANOS, Times};
 pub use token_expiry::{PeriodStart, TokenExpiry};
-pub use trash::{LOW_SPACE_DIVISOR, MAX_TRASH_TIME};
+pub use trash::{LOW_SPACE_DIVISOR, MAX_TRASH_TIME, dropped_until};

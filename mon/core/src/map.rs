@@ -348,6 +348,10 @@ pub struct Subtree {
     /// Entries of this trash have ended if they were removed under a map before this epoch. The value is 0 until the root
     /// directory gets its first trash.
     pub emptied_at: Epoch,
+    /// The oldest entries of this trash end when space is low (R100).
+    pub trash_expires_early: bool,
+    /// The entries that were removed until this time have ended in that way.
+    pub trash_dropped_until: i64,
     /// The relation to a replacement of the parent subtree's tree. The owner of that subtree keeps it up to date (R132).
     pub standing: crate::Standing,
     /// The rule by which the files of the root directory expire (R164).

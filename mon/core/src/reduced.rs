@@ -23,7 +23,7 @@ impl ClusterMap {
             first_metadata_pgs: self.first_metadata_pgs,
             lineage: self.lineage.clone(),
             feature_level: self.feature_level,
-            trash: self.trash,
+            trash: self.trash.clone(),
             history: self.history.clone(),
             access: self.access.revoked_servers().into(),
             ..Self::default()

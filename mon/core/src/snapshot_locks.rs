@@ -57,9 +57,8 @@ impl ClusterMap {
         Some(snapshot.watched_until.min(superseded))
     }
 
-    /// Returns true if the sweep has to remove a snapshot at this time. A locked schedule keeps as many snapshots as fit into
-    /// its time, because a team can delay the next ones, for example by filling the cluster. So does each schedule while
-    /// the end is postponed (R156).
+    /// Returns true if the sweep has to remove a snapshot at this time. A schedule keeps as many snapshots as fit into its
+    /// time, so it keeps its old ones while it cannot make new ones.
     pub fn has_expired(&self, snapshot: &Snapshot, now: i64) -> bool {
         if self.is_open(snapshot) && self.end_of_watched(snapshot).is_some_and(|time| time <= now) {
             return !is_used_by_jobs(self, snapshot);
@@ -68,11 +67,7 @@ impl ClusterMap {
             return false;
         };
         let subtree = SubtreeId(snapshot.subtree);
-        let has_passed = self.history.times.has_passed(end, now);
-        let Some(schedule) = self.schedule_of(subtree) else { return has_passed };
-        if has_passed && !self.is_schedule_locked(subtree) {
-            return true;
-        }
+        let Some(schedule) = self.schedule_of(subtree) else { return self.history.times.has_passed(end, now) };
         let later = self.snapshots_of(subtree).filter(|it| it.expires > 0 && it.number > snapshot.number);
         later.count() as u64 >= schedule.keep_seconds / schedule.every_seconds.max(1)
     }

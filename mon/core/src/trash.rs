@@ -13,6 +13,12 @@ pub const MAX_TRASH_TIME: Duration = Duration::from_secs(3653 * 86_400);
 /// Space is low on a disk that can take less than this part of what its OSD holds (R100).
 pub const LOW_SPACE_DIVISOR: u64 = 10;
 
+/// Returns the time until which the removed entries of a trash have ended early.
+pub fn dropped_until(map: &ClusterMap, trash: SubtreeId) -> i64 {
+    let own = map.subtrees.get(&trash).map_or(0, |subtree| subtree.trash_dropped_until);
+    map.trash.as_ref().map_or(0, |all| all.dropped_until).max(own)
+}
+
 impl Subtree {
     /// Returns true if the root directory has a trash, or may have entries of an earlier one.
     pub fn has_had_trash(&self) -> bool {
@@ -34,8 +40,10 @@ impl ClusterMap {
         // The subtree of a trash that was switched off may have been merged. Its entries then belong to the next trash above.
         let subtree = self.successor(SubtreeId(retention.trash)).unwrap_or(ROOT_SUBTREE);
         let trash = self.with_ancestors(subtree).filter_map(|id| self.subtrees.get(&id)).find(|it| it.has_had_trash());
-        let is_emptied = trash.is_some_and(|trash| retention.map_epoch < trash.emptied_at.0);
-        let dropped_until = self.trash.map_or(0, |trash| trash.dropped_until);
-        !self.history.times.has_passed(retention.expires, now) && dropped_until < retention.removed_at && !is_emptied
+        let merged = self.trash.iter().flat_map(|all| &all.emptied).filter(|it| it.subtree == retention.trash);
+        let mut emptyings = merged.map(|it| it.emptied_at).chain(trash.map(|trash| trash.emptied_at.0));
+        !self.history.times.has_passed(retention.expires, now)
+            && dropped_until(self, SubtreeId(retention.trash)) < retention.removed_at
+            && !emptyings.any(|epoch| retention.map_epoch < epoch)
     }
 }

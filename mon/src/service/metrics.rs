@@ -181,7 +181,7 @@ fn add_directories(scrape: &mut Scrape, ClusterState { map, directories, .. }: &
     });
     add("trash_bytes", "Bytes of the files in a trash.", |it| (it.trash_seconds > 0).then_some(it.trash_bytes as f64));
     add("trash_entries", "Removed names in a trash.", |it| (it.trash_seconds > 0).then_some(it.trash_entries as f64));
-    if let Some(trash) = map.trash {
+    if let Some(trash) = &map.trash {
         let help = "Last time at which entries of the trash were deleted early, because space was low; 0 if never.";
         scrape.value("trash_dropped_timestamp_seconds", help, trash.dropped_at as f64 / 1e9);
     }

@@ -22,12 +22,16 @@ const MONTH: Duration = Duration::from_secs(2_630_016);
 /// Reads a duration. A number alone counts in `unit`.
 pub fn parse(text: &str, unit: Duration) -> Result<Duration, String> {
     let time = text.trim();
+    // Some programs read this unit as months, and others as minutes.
+    if time.split(|letter: char| !letter.is_alphabetic()).any(|unit| unit == "M") {
+        return Err(format!("{} is ambiguous: write minutes like 6min, and months like 6mo", quoted(text)));
+    }
     let parsed = if let Ok(count) = time.parse::<u32>() {
         unit.checked_mul(count)
     } else if let Ok(count) = time.parse::<f64>() {
         Duration::try_from_secs_f64(count * unit.as_secs_f64()).ok()
     } else {
-        // The library takes `M` for months, which nobody means in `5M`. It does not know `mo`.
+        // The library does not know `mo`.
         humantime::parse_duration(&time.to_lowercase().replace("month", "mo").replace("mo", "month")).ok()
     };
     parsed.ok_or_else(|| format!("{} is no duration: write one like 500ms, 2s, 10min or 1h", quoted(text)))
@@ -90,8 +94,15 @@ mod tests {
 
     #[test]
     fn months_and_years_are_shown_as_they_were_typed() {
-        let shown = ["6mo", "6 Months", "1month", "1year", "6M"].map(|text| show(parse(text, DAY).unwrap()));
+        let shown = ["6mo", "6 Months", "1month", "1year", "6Min"].map(|text| show(parse(text, DAY).unwrap()));
         assert_eq!(shown, ["6mo", "6mo", "1mo", "1y", "6min"]);
+    }
+
+    #[test]
+    fn a_capital_m_is_refused_wherever_it_stands() {
+        for text in ["6M", "6 M", "1M2d", "1y 6M", "1.5M "] {
+            assert!(parse(text, DAY).unwrap_err().contains("ambiguous"), "{text}");
+        }
     }
 
     #[test]

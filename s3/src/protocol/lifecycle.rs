@@ -158,5 +158,5 @@ pub(super) async fn delete_bucket_lifecycle(
     call: &mut Call,
     input: DeleteBucketLifecycleInput,
 ) -> Result<DeleteBucketLifecycleOutput> {
-    call.buckets.get(&input.bucket)?.set_ages(Vec::new()).await.map(|()| Default::default())
+    call.buckets.get(&input.bucket)?.remove_ages().await.map(|()| Default::default())
 }

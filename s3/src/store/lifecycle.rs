@@ -28,6 +28,21 @@ impl Bucket {
         Ok(if state.obstacle.is_empty() { *state.expiry.unwrap_or_default() } else { Expiry::default() })
     }
 
+    /// Removes the ages, unless the rule of a directory above would then remove objects.
+    pub async fn remove_ages(&self) -> Result<()> {
+        let state = self.expiry_state().await?;
+        if state.expiry.as_ref().is_some_and(|rule| rule.max_bytes == 0) {
+            let due = expiry::preview(&self.client, &state, None).await?;
+            if !due.files.is_empty() || due.is_partial {
+                return Err(Code::InvalidRequest.because(
+                    "without these rules, the expiry rule of a directory above the bucket may delete objects: \
+                     disable the rules instead, or run `pando expiry rm --yes`",
+                ));
+            }
+        }
+        self.set_ages(Vec::new()).await
+    }
+
     /// Replaces the ages. A limit for the size stays, because S3 cannot show it.
     pub async fn set_ages(&self, mut list: Vec<AgeRule>) -> Result<()> {
         if !self.client.map().supports(pando_cluster_map::Feature::LifecycleForms) {

@@ -26,6 +26,8 @@ pub struct Teams {
     tree: PathBuf,
     /// The number of the last deleted tree.
     round: u32,
+    /// No shortage of space ends the entries of [`KEPT`].
+    has_lasting_trash: bool,
 }
 
 fn content_of(size: usize) -> Vec<u8> {
@@ -35,10 +37,10 @@ fn content_of(size: usize) -> Vec<u8> {
 impl Teams {
     /// Sets the quotas and trashes. Returns `None` if a program of the cluster is too old for them.
     pub fn set_up(pando: &Path, dir: &Path) -> anyhow::Result<Option<Self>> {
-        let teams = Self { admin: Admin(pando.to_owned()), tree: dir.join("deleted-tree"), round: 0 };
-        if teams.admin.json(&["status"])?["feature_level"].as_u64() < Some(2)
-            || teams.admin.run(&["trash", "ls"]).is_err()
-        {
+        let admin = Admin(pando.to_owned());
+        let level = admin.json(&["status"])?["feature_level"].as_u64();
+        let teams = Self { admin, tree: dir.join("deleted-tree"), round: 0, has_lasting_trash: level >= Some(5) };
+        if level < Some(2) || teams.admin.run(&["trash", "ls"]).is_err() {
             return Ok(None);
         }
         std::fs::create_dir(&teams.tree)?;
@@ -52,6 +54,10 @@ impl Teams {
         teams.admin.run(&["quota", "set", ROOT, "--bytes", "1T"])?;
         teams.admin.run(&["quota", "set", &format!("{ROOT}/{}", files::subtree(1)), "--files", "1M"])?;
         teams.admin.run(&["trash", "on", ROOT, "--keep", "5s"])?;
+        // The deletes of the load then have to work on a full disk too.
+        if teams.has_lasting_trash {
+            teams.admin.run(&["trash", "on", ROOT, "--keep", "5s", "--expire-early"])?;
+        }
         Ok(Some(teams))
     }
 
@@ -63,11 +69,11 @@ impl Teams {
         self.admin.run(&["rm", "-r", &path])
     }
 
-    /// Checks that the last deleted tree comes back, and that the quota still holds. With `may_be_dropped`, space was low.
-    pub fn check(&self, may_be_dropped: bool) -> anyhow::Result<()> {
+    /// Checks that the last deleted tree comes back, and that the quota still holds.
+    pub fn check(&self, was_space_low: bool) -> anyhow::Result<()> {
         let refusal = self.admin.output(&["mkdir", &format!("{FULL}/more")]).err().map(|error| error.to_string());
         ensure!(refusal.as_ref().is_some_and(|text| text.contains("quota")), "a mkdir above a quota has {refusal:?}");
-        if may_be_dropped {
+        if was_space_low && !self.has_lasting_trash {
             return Ok(());
         }
         let path = format!("{KEPT}/{}", self.round);

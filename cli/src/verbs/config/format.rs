@@ -121,6 +121,8 @@ pub struct Directory {
     pub is_tracked: bool,
     #[serde(default)]
     pub trash_seconds: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trash_expires_early: bool,
     pub schedule: Option<Schedule>,
     /// Both keys about locks are left out without a lock, so that release 0.4 reads the file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

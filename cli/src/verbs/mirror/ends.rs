@@ -61,6 +61,9 @@ pub async fn open_target(source: &Client, target: &Client, args: &MirrorArgs) ->
     }
     check_outside_of_targets(source, "", &args.source).await?;
     check_outside_of_targets(target, &cluster, dir).await?;
+    crate::mount_paths::check_plain(dir)?;
+    // A round deletes in the target.
+    let target = &target.refusing_symlinks()?;
     match End::open(target, &cluster, dir).await {
         Err(error) if error.errno() == Some(Errno::ENOENT) => {
             let hint = "create the directory above it with `pando mkdir -p`";
@@ -70,6 +73,6 @@ pub async fn open_target(source: &Client, target: &Client, args: &MirrorArgs) ->
                 .map_err(|it| at_target(it.into()).hint(Errno::ENOENT, hint))?;
             Ok(End::open(target, &cluster, dir).await?)
         }
-        found => Ok(found?),
+        found => found.map_err(|error| crate::mount_paths::explain_symlink(error.into())),
     }
 }

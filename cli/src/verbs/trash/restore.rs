@@ -18,6 +18,7 @@ pub async fn run(session: &Session, client: &Client, args: RestoreArgs) -> Resul
     let mut options = RestoreOptions::default();
     options.since = args.since.unwrap_or(options.since);
     options.of_all_programs = args.since.is_some();
+    options.takes_uncertain = args.uncertain;
     options.to = args.to.clone();
     options.merges = args.merge;
     options.ino = args.ino;
@@ -26,10 +27,9 @@ pub async fn run(session: &Session, client: &Client, args: RestoreArgs) -> Resul
     if args.dry_run {
         print_plan(session, &plan)?;
         print_counts(session, &path, &plan.expected(), true)?;
-        return if session.json { Ok(()) } else { print_commands(&Vec::from_iter(plan.entries()), &args.path, &path) };
+        return if session.json { Ok(()) } else { print_commands(&Vec::from_iter(plan.entries()), &args, &path) };
     }
-    let mut notable: Vec<PlannedEntry> = plan.entries().filter(|it| it.choice != RestoreChoice::Restored).collect();
-    notable.sort_by_key(|entry| entry.removed_at);
+    let notable: Vec<PlannedEntry> = plan.entries().filter(|it| it.choice != RestoreChoice::Restored).collect();
     let progress = Progress::new(args.quiet || session.json);
     let outcome = plan.run(|bytes| progress.add_done(bytes)).await;
     progress.clear();
@@ -40,12 +40,8 @@ pub async fn run(session: &Session, client: &Client, args: RestoreArgs) -> Resul
     }
     let restored = outcome?;
     print_counts(session, &path, &restored, false)?;
-    if restored.separate > 0 && !session.json {
-        // The last ones are the most likely to be missed.
-        output::line(names_of(notable.iter().rev(), RestoreChoice::Separate))?;
-    }
     if !session.json {
-        print_commands(&notable, &args.path, &path)?;
+        print_commands(&notable, &args, &path)?;
     }
     print_warnings(&restored, &notable);
     Ok(())
@@ -74,39 +70,52 @@ fn program_text(entry: &PlannedEntry) -> Option<String> {
     entry.program.as_ref().map(|program| text_of(Path::new(program)))
 }
 
-/// Returns a line for each of the first entries with a choice.
-fn names_of<'a>(entries: impl Iterator<Item = &'a PlannedEntry>, choice: RestoreChoice) -> String {
-    let mut entries = entries.filter(|entry| entry.choice == choice);
-    let line = |entry: &PlannedEntry| {
-        let program = program_text(entry).map_or_else(String::new, |program| format!(" by {program}"));
-        format!("  {} (removed{program} at {} UTC)", path_text(entry), time_text(nanos(entry.removed_at)))
-    };
-    let mut lines: Vec<String> = entries.by_ref().take(MAX_NAMED_ENTRIES).map(line).collect();
-    if let more @ 1.. = entries.count() {
-        lines.push(format!("  and {more} more: `--dry-run --to /NEW` lists all"));
-    }
-    lines.join("\n")
-}
-
-/// Prints the command that restores each directory which has other permissions than a later one with its path. The copy
-/// goes beside that one, so that the same directories are above it.
-fn print_commands(entries: &[PlannedEntry], restored: &Path, destination: &Path) -> Result<(), Failure> {
-    let mut dirs = Vec::from_iter(entries.iter().filter(|entry| entry.choice == RestoreChoice::OtherPermissions));
-    if dirs.is_empty() {
-        return Ok(());
-    }
-    dirs.sort_by_key(|dir| Reverse(dir.removed_at));
-    output::line(format!(
-        "Left out because a later directory with the same path has other permissions: {}. These commands restore them:",
-        dirs.len()
-    ))?;
-    for PlannedEntry { path, ino, .. } in dirs {
-        let place: PathBuf = match path.strip_prefix(Path::new("/").join(restored)) {
-            Ok(below) => destination.join(below).components().collect(),
-            Err(_) => path.clone(),
-        };
-        let [old, new] = [text_of(path), format!("{}.{ino}", text_of(&place))].map(|word| quoted(&word));
-        output::line(format!("  pando trash restore {old} --ino {ino} --to {new}"))?;
+/// Prints the names that are left out for a reason that the user can overrule, each with the command that restores it.
+fn print_commands(entries: &[PlannedEntry], args: &RestoreArgs, destination: &Path) -> Result<(), Failure> {
+    let word_for = |path: &Path| quoted(&text_of(path));
+    let reasons = [
+        (
+            RestoreChoice::Uncertain,
+            "they may have been deleted earlier, like an old journal that can damage its database",
+        ),
+        (RestoreChoice::Separate, "they were no part of this deletion"),
+        (RestoreChoice::OtherPermissions, "a later directory with the same path has other permissions"),
+    ];
+    for (choice, reason) in reasons {
+        let mut left_out = Vec::from_iter(entries.iter().filter(|entry| entry.choice == choice));
+        if left_out.is_empty() {
+            continue;
+        }
+        output::line(format!("Left out because {reason}: {}. These commands restore them:", left_out.len()))?;
+        // The last ones are the most likely to be missed.
+        left_out.sort_by_key(|entry| Reverse(entry.removed_at));
+        let count = if choice == RestoreChoice::OtherPermissions { left_out.len() } else { MAX_NAMED_ENTRIES };
+        for entry @ PlannedEntry { path, ino, .. } in left_out.iter().copied().take(count) {
+            let below = path.strip_prefix(&args.path);
+            let place: PathBuf = below.map_or(path.clone(), |below| destination.join(below).components().collect());
+            let flags = match choice {
+                // The copy goes beside the later directory, so that the same directories are above it.
+                RestoreChoice::OtherPermissions => {
+                    format!(" --ino {ino} --to {}", quoted(&format!("{}.{ino}", text_of(&place))))
+                }
+                _ if place != *path => format!(" --to {}", word_for(&place)),
+                _ => String::new(),
+            };
+            let note = program_text(entry).map_or_else(String::new, |program| format!(" by {program}"));
+            let time = time_text(nanos(entry.removed_at));
+            output::line(format!("  pando trash restore {}{flags}  # deleted{note} at {time} UTC", word_for(path)))?;
+        }
+        if left_out.len() > count {
+            output::line(format!("  # and {} more: `--dry-run --to /NEW` lists all", left_out.len() - count))?;
+        }
+        if choice == RestoreChoice::Uncertain {
+            let to = args.to.iter().map(|to| format!(" --to {}", word_for(to)));
+            let flags = String::from_iter(to.chain(args.ino.map(|ino| format!(" --ino {ino}"))));
+            output::line(format!(
+                "  pando trash restore {}{flags} --merge --uncertain  # all of them",
+                word_for(&args.path)
+            ))?;
+        }
     }
     Ok(())
 }
@@ -135,7 +144,6 @@ fn print_plan(session: &Session, plan: &RestorePlan<'_>) -> Result<(), Failure> 
     let row = |entry: &PlannedEntry| {
         let action = match entry.choice {
             RestoreChoice::Restored => "restore".to_owned(),
-            RestoreChoice::Uncertain => "restore (uncertain)".to_owned(),
             other => format!("leave out ({})", word_of(other).replace('_', " ")),
         };
         let program = program_text(entry).unwrap_or_else(|| "-".to_owned());
@@ -183,11 +191,6 @@ fn print_counts(session: &Session, path: &Path, restored: &Restored, is_dry_run:
              restores them",
         ),
         (changed_owners, "Restored with another owner or group"),
-        (
-            separate,
-            "Left out because no part of this deletion; restore each by its path (`--since` restores all, also old \
-             journals)",
-        ),
     ];
     notes
         .into_iter()
@@ -196,14 +199,6 @@ fn print_counts(session: &Session, path: &Path, restored: &Restored, is_dry_run:
 }
 
 fn print_warnings(restored: &Restored, notable: &[PlannedEntry]) {
-    if restored.uncertain > 0 {
-        eprintln!(
-            "pando: warning: cannot tell whether these {} restored names belong to this deletion, or were removed earlier. \
-             Remove those that do not belong before you start a program there: an old journal can damage a database.\n{}",
-            restored.uncertain,
-            names_of(notable.iter(), RestoreChoice::Uncertain)
-        );
-    }
     if let Some(deep) = notable.iter().find(|entry| entry.choice == RestoreChoice::TooDeep) {
         let name = text_of(Path::new(deep.path.file_name().unwrap_or_default()));
         eprintln!(

@@ -106,6 +106,8 @@ struct Daemon<'a> {
     /// The changes and the bytes of the base that the job has read, at the last look; and the time of the last use.
     work: u64,
     used_at: Instant,
+    /// The reason why the tree could not be kept at its last expiry.
+    unexpired: Option<String>,
 }
 
 impl<'a> Daemon<'a> {
@@ -121,7 +123,16 @@ impl<'a> Daemon<'a> {
                 return Err(Failure::local(at, &error));
             }
         };
-        let daemon = Self { job, device, mount, listener, expire: args.expire, work: 0, used_at: Instant::now() };
+        let daemon = Self {
+            job,
+            device,
+            mount,
+            listener,
+            expire: args.expire,
+            work: 0,
+            used_at: Instant::now(),
+            unexpired: None,
+        };
         // Nobody would know of a workspace whose `open` was cancelled.
         if let Err(failure) = output::line(serde_json::json!(daemon.status()).to_string()) {
             daemon.mount.point().abort().await;
@@ -139,6 +150,7 @@ impl<'a> Daemon<'a> {
             pid: std::process::id(),
             expires_ns: nanos(SystemTime::now() + self.expire.saturating_sub(self.used_at.elapsed())),
             failure: self.job.check_base().err().map(|error| Printer.line_of(&error)),
+            unexpired: self.unexpired.clone(),
             is_best_effort: self.job.is_best_effort(),
         }
     }
@@ -161,23 +173,33 @@ impl<'a> Daemon<'a> {
     async fn serve(mut self) -> Result<Option<(Link, bool)>, Failure> {
         let mut checks = tokio::time::interval(USE_CHECK_INTERVAL.min(self.expire / 4));
         let mut callers = FuturesUnordered::new();
+        // At most one attempt to keep the tree of an expired workspace.
+        let mut expiring = FuturesUnordered::new();
         loop {
             tokio::select! {
                 link = control::next_caller(&self.listener) => callers.push(greet(link, self.status())),
-                Some(asked) = callers.next() => match asked {
-                    Some((_, Request::Use, _)) => self.used_at = Instant::now(),
-                    Some((link, Request::Close(close), Some(stderr))) => {
-                        if let Some(has_succeeded) = self.answer_close(&link, &close, &stderr).await {
-                            return Ok(Some((link, has_succeeded)));
-                        }
+                Some(asked) = callers.next() => {
+                    let Some((link, request, stderr)) = asked else { continue };
+                    expiring.clear();
+                    self.job.discard_clone();
+                    self.used_at = Instant::now();
+                    if let (Request::Close(close), Some(stderr)) = (request, stderr)
+                        && let Some(has_succeeded) = self.answer_close(&link, &close, &stderr).await
+                    {
+                        return Ok(Some((link, has_succeeded)));
                     }
-                    _ => {}
-                },
+                }
                 _ = checks.tick() => {
-                    // The dead mount keeps a late step out of the bare directory.
-                    if self.has_expired() {
-                        return Ok(None);
+                    if expiring.is_empty() && self.has_expired() {
+                        expiring.push(self.job.keep_abandoned());
                     }
+                }
+                Some(kept) = expiring.next() => {
+                    // The dead mount keeps a late step out of the bare directory.
+                    let Err(failure) = kept else { return Ok(None) };
+                    self.job.discard_clone();
+                    self.unexpired = Some(Printer.line_of(&failure));
+                    self.used_at = Instant::now();
                 }
                 () = self.mount.ended() => return Ok(None),
             }

@@ -16,6 +16,8 @@ pub struct Status {
     pub expires_ns: i64,
     /// The reason why the workspace is not usable any more.
     pub failure: Option<String>,
+    /// The reason why the workspace has stayed open at its expiry.
+    pub unexpired: Option<String>,
     /// A workspace of release 0.6 does not send this.
     #[serde(default)]
     pub is_best_effort: bool,

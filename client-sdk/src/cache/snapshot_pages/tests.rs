@@ -26,7 +26,11 @@ fn directory(files: u64, size: u64, first: u64) -> Vec<DirEntry> {
 
 fn list(all: &[DirEntry], after: &[u8], limit: usize) -> ReaddirResponse {
     let rest = &all[all.partition_point(|entry| entry.name <= after)..];
-    ReaddirResponse { entries: rest.iter().take(limit).cloned().collect(), end: rest.len() <= limit, path_time: 0 }
+    ReaddirResponse {
+        entries: rest.iter().take(limit).cloned().collect(),
+        end: rest.len() <= limit,
+        ..Default::default()
+    }
 }
 
 #[test]
@@ -58,7 +62,7 @@ fn r135_any_pages_agree_with_their_directories_and_keep_the_budget() {
                 assert!(page.is_last || !entries.is_empty());
                 assert_eq!(
                     list(all, &name, entries.len()),
-                    ReaddirResponse { entries, end: page.is_last, path_time: 0 }
+                    ReaddirResponse { entries, end: page.is_last, ..Default::default() }
                 );
             }
         }

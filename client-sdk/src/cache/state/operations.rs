@@ -100,6 +100,12 @@ pub(in crate::cache) fn is_allowed_while_full(op: &Op) -> bool {
     deletes_content(op) || matches!(op, Op::Rmdir(_) | Op::Lock(_))
 }
 
+/// Returns true for a delete that a trash keeps also in a full cluster. It frees nothing, and the rank may refuse it (I9).
+fn enters_trash(map: &pando_cluster_map::ClusterMap, subtree: SubtreeId, op: &Op) -> bool {
+    let trash = map.successor(subtree).and_then(|subtree| map.trash_over(subtree));
+    matches!(op, Op::Unlink(_) | Op::Rmdir(_)) && trash.is_some_and(|(id, _)| !map.subtrees[&id].trash_expires_early)
+}
+
 impl CacheState {
     /// Runs an operation on the copy, and appends a change to the log.
     pub fn run_on_copy(&mut self, base: Ino, op: &Op) -> Result<LocalResult, Need> {
@@ -151,7 +157,11 @@ impl CacheState {
                 self.note_entered(base, op);
                 return Ok(self.result_of(outcome, coverage, Duties::default()));
             }
-            _ if is_full && !is_allowed_while_full(op) => return Err(Need::Space),
+            _ if is_full
+                && (!is_allowed_while_full(op) || enters_trash(&self.map.current(), self.subtree_of(&[base]), op)) =>
+            {
+                return Err(Need::Space);
+            }
             Outcome::Done(Done { change: Some(change), .. }) if is_full => {
                 let duties = self.check_inodes(change)?;
                 // The checks come first, because the data are discarded for good.

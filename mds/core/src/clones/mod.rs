@@ -92,6 +92,12 @@ pub(crate) fn advanced(mut end: CloneEnd, ended_session: u64, now: i64) -> Clone
     end
 }
 
+/// Returns true for the top of a clone whose end no use postpones. The base of a branch is none.
+pub(crate) fn is_temporary_clone(inode: &Inode) -> bool {
+    let end = inode.clone_state.as_ref().and_then(|state| state.end.as_ref());
+    end.is_some_and(|end| end.holder != 0 || end.seconds == 0 || end.has_come)
+}
+
 /// Returns true if the top of a clone has another name than its end knows.
 pub(crate) fn is_renamed(inode: &Inode) -> bool {
     let end = inode.clone_state.as_ref().and_then(|state| state.end.as_ref());

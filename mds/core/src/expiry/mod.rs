@@ -3,23 +3,24 @@
 //! | file | contents |
 //! |---|---|
 //! | `owner` | the answers and checks of a subtree's owner, which follow from the map |
-//! | `walk` | [`Walk`]: the listings that find the files of a rule |
-//! | `queue` | the first files in one order, in limited memory |
-//! | `gauge` | the bytes above the limit, from totals that lag |
-//! | `expirer` | [`Expirer`]: the times of walks, and the removals |
-//! | `preview` | the files that a rule would remove now |
+//! | `walk` | the listings that find the files of a rule |
+//! | `tally` | the oldest files that exceed a size, in limited memory |
+//! | `pass` | [`Pass`]: the choice of the files that go, for the job and for a dry run |
+//! | `queue` | the files that are due next, in limited memory |
+//! | `expirer` | [`Expirer`]: the times of passes, and the removals |
 
 mod expirer;
-mod gauge;
 mod owner;
-mod preview;
+mod pass;
 mod queue;
+mod tally;
 mod walk;
 
-pub use self::expirer::Expirer;
+pub use self::expirer::{Expirer, Slots};
 pub use self::owner::{check_place, complete_answer, new_rule};
-pub use self::preview::{Cause, preview};
-pub use self::walk::{Candidate, Kept, Walk};
+pub use self::pass::{Cause, Found, Pass};
+pub use self::tally::MAX_LISTED_FILES;
+pub use self::walk::{Candidate, Kept};
 
 /// The ctime of an inode may be so much too early. A longer lag leaves the true time in the inode (R165).
 pub(crate) const MAX_LAG_NANOS: i64 = 1_000_000_000;

@@ -17,7 +17,10 @@ use super::{MAX_LAG_NANOS, Results, Round};
 
 /// The directories that are listed at the same time, and the entries in one page.
 const PARALLEL_DIRS: usize = 8;
-const PAGE_ENTRIES: u32 = 256;
+const PAGE_ENTRIES: u32 = 512;
+
+/// The place of a file in the order from the oldest to the newest one: two times, and its inode.
+pub(super) type Seniority = (i64, i64, u64);
 
 /// The directory at which the paths of requests begin: the top of the walk, or the root of a subtree below.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,14 +67,12 @@ pub struct Candidate {
 pub struct Kept {
     /// The files that the user may not remove, or whose inodes belong to another subtree.
     pub files: u64,
-    /// The bytes of these files, as far as they are known.
-    pub bytes: u64,
     /// The directories that the user may not list.
     pub unreadable_directories: u64,
 }
 
 /// A directory whose listing has not ended.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Dir {
     base: Base,
     /// The path from the top. It is empty, or ends with a slash.
@@ -82,14 +83,14 @@ struct Dir {
 }
 
 /// See the [module](self). It goes depth first, so its memory does not grow with the size of the tree.
-#[derive(Debug)]
-pub struct Walk {
-    rule: Arc<Expiry>,
+#[derive(Clone, Debug)]
+pub(super) struct Walk {
+    pub rule: Arc<Expiry>,
     spared: BTreeSet<SubtreeId>,
     waiting: Vec<Dir>,
-    kept: Kept,
+    pub kept: Kept,
     /// The first directory that could not be listed, for another reason than its removal or its permissions.
-    damage: Option<Error>,
+    pub damage: Option<Error>,
 }
 
 impl Walk {
@@ -100,14 +101,8 @@ impl Walk {
         Self { rule, spared, waiting: vec![top], kept: Kept::default(), damage: None }
     }
 
-    /// Returns what stays in the directories that were listed so far.
-    pub fn kept(&self) -> Kept {
-        self.kept
-    }
-
-    /// Takes the error of a directory that the walk has skipped.
-    pub fn take_damage(&mut self) -> Option<Error> {
-        self.damage.take()
+    pub fn is_finished(&self) -> bool {
+        self.waiting.is_empty()
     }
 
     fn first_of_round(&self) -> usize {
@@ -163,6 +158,10 @@ impl Walk {
         page: ReaddirResponse,
         found: &mut Vec<Candidate>,
     ) {
+        // Such a clone may be about to replace a base. Otherwise it goes as a whole.
+        if page.is_temporary_clone && !dir.path.is_empty() {
+            return;
+        }
         let path_time = dir.path_time.max(page.path_time);
         if let (Some(last), false) = (page.entries.last(), page.end) {
             self.waiting.push(Dir { after: Bytes::copy_from_slice(&last.name), path: dir.path.clone(), ..dir });
@@ -192,7 +191,6 @@ impl Walk {
         }
         let (Some(attr @ Attr { ino, version, nlink, size, .. }), false) = (entry.attr, entry.is_protected) else {
             self.kept.files += 1;
-            self.kept.bytes = self.kept.bytes.saturating_add(entry.attr.map_or(0, |attr| attr.size));
             return None;
         };
         let changed_at = attr.changed_at();
@@ -204,12 +202,7 @@ impl Walk {
 
 impl Candidate {
     /// Returns the place among the oldest files. Those of a renamed directory have arrived together, and keep their order.
-    pub(super) fn age_order(&self) -> (i64, i64) {
-        (self.arrived_at, self.changed_at)
-    }
-
-    /// Returns the place among the files that expire by their age.
-    pub(super) fn due_order(&self) -> Option<(i64, i64)> {
-        Some((self.due_at?, self.arrived_at))
+    pub fn seniority(&self) -> Seniority {
+        (self.arrived_at, self.changed_at, self.ino)
     }
 }

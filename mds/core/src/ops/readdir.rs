@@ -5,6 +5,7 @@ use pando_proto::mds::{DirEntry, EntryDetails, ReaddirRequest, ReaddirResponse};
 
 use super::{flag, xattr};
 use crate::cache::names::Page;
+use crate::clones::is_temporary_clone;
 use crate::excerpt::collect_all;
 use crate::inode::{Dentry, Inode, content_id, in_objects, is_dir, is_file};
 use crate::interrupt::{Interrupt, OpResult, invalid};
@@ -36,7 +37,8 @@ pub(crate) fn run_by_path(tree: &mut impl Tree, request: &ReaddirRequest) -> OpR
     let (dir, inode) = find_dir(tree, who, request.target.as_ref(), true)?;
     tree.check(who, &inode, READ)?;
     let path_time = inode.placed_at.max(*tree.path_time());
-    Ok(ReaddirResponse { path_time, ..list(tree, request, dir, &inode)? })
+    let is_temporary_clone = is_temporary_clone(&inode);
+    Ok(ReaddirResponse { path_time, is_temporary_clone, ..list(tree, request, dir, &inode)? })
 }
 
 /// Returns the next page of a directory that the caller may read.
@@ -60,7 +62,7 @@ fn list(tree: &mut impl Tree, request: &ReaddirRequest, dir: Ino, inode: &Inode)
     let searchable = who.may(inode, EXECUTE);
     if !searchable || !(request.want_attrs || request.want_bodies) {
         entries.extend(page.entries.into_iter().map(|(name, dentry)| entry_without_attr(name, dentry)));
-        return Ok(ReaddirResponse { entries, end, path_time: 0 });
+        return Ok(ReaddirResponse { entries, end, ..Default::default() });
     }
     let mut missing = false;
     for (name, dentry) in page.entries {
@@ -79,7 +81,7 @@ fn list(tree: &mut impl Tree, request: &ReaddirRequest, dir: Ino, inode: &Inode)
             Err(stop) => return Err(stop),
         }
     }
-    if missing { Err(Interrupt::Missing) } else { Ok(ReaddirResponse { entries, end, path_time: 0 }) }
+    if missing { Err(Interrupt::Missing) } else { Ok(ReaddirResponse { entries, end, ..Default::default() }) }
 }
 
 /// Returns the next page of the entries that have one of these names.

@@ -6,7 +6,7 @@ use pando_proto::{Ino, MAX_NAME_BYTES, MAX_PATH_BYTES};
 use crate::interrupt::{OpResult, invalid};
 use crate::permission::{Credentials, EXECUTE, READ};
 use crate::resolve::find_dir;
-use crate::view::View;
+use crate::view::{MAX_DEPTH, View};
 
 /// Entries whose contents one request may ask for.
 const MAX_CONTENTS: usize = 64;
@@ -28,5 +28,14 @@ pub(crate) fn run(view: &mut View<'_>, request: &ReadTrashRequest) -> OpResult<R
     who.check(&inode, if lists { READ | EXECUTE } else { EXECUTE })?;
     // R18: the removal in a transaction may be answered already.
     view.check_unlocked(ino)?;
-    Ok(ReadTrashResponse { ino: ino.0, ..ReadTrashResponse::default() })
+    let mut moved_at = inode.placed_at.max(request.moved_at);
+    let mut above = ino;
+    for _ in 0..MAX_DEPTH {
+        if above == view.root() || who.is_root() {
+            break;
+        }
+        above = Ino(view.ancestor(above)?.parent);
+        moved_at = moved_at.max(view.ancestor(above)?.placed_at);
+    }
+    Ok(ReadTrashResponse { ino: ino.0, moved_at, ..ReadTrashResponse::default() })
 }

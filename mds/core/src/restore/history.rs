@@ -35,8 +35,6 @@ pub struct Entry {
     pub is_forbidden: bool,
     /// The program that has removed the name. It is empty in entries of release 0.4.
     pub remover: Remover,
-    /// A restore has chosen the entry, although it may belong to an earlier deletion.
-    pub is_uncertain: bool,
 }
 
 impl Entry {

@@ -39,6 +39,8 @@ pub struct Request {
     pub since: i64,
     /// All entries of that time count, whichever program has removed them.
     pub is_by_time: bool,
+    /// The entries that only may belong to the deletion come back too.
+    pub takes_uncertain: bool,
     /// The copy gets another path, and so none of the directories above it.
     pub is_elsewhere: bool,
     /// Entries may go into a living directory, whatever its permissions are.
@@ -63,6 +65,8 @@ pub enum Stop {
 pub enum Omission {
     /// Its removal was no part of the deletion, or a later entry of another kind has its path.
     Separate,
+    /// Its removal may have been a part of the deletion, or earlier work.
+    Uncertain,
     /// The name was removed too long before the deletion.
     Older,
     /// The user may not read it.

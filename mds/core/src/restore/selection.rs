@@ -19,6 +19,13 @@ pub(super) struct Chosen {
     pub mtime: Option<i64>,
 }
 
+impl Chosen {
+    /// Returns true if an entry belongs to the deletion, or may.
+    pub fn may_have_entries(&self) -> bool {
+        !self.entries.is_empty() || self.left_out.iter().any(|(_, why)| *why == Omission::Uncertain)
+    }
+}
+
 /// See the [module](self).
 pub(super) type Selection = BTreeMap<DirId, Chosen>;
 
@@ -60,6 +67,7 @@ pub(super) fn select(
     history: &History,
     mut deletion: Deletion,
     tops: &[(DirId, &[Entry])],
+    takes_uncertain: bool,
 ) -> Result<Selection, Reads> {
     // Each removed directory comes after the one that contains it.
     let mut read = tops.to_vec();
@@ -90,7 +98,9 @@ pub(super) fn select(
             _ => {
                 let choices = read.iter().zip(&verdicts);
                 return Ok(choices
-                    .map(|((id, entries), verdicts)| (*id, choose(entries, verdicts, deletion.start())))
+                    .map(|((id, entries), verdicts)| {
+                        (*id, choose(entries, verdicts, deletion.start(), takes_uncertain))
+                    })
                     .collect());
             }
         }
@@ -98,7 +108,7 @@ pub(super) fn select(
 }
 
 /// Sorts the entries of a directory by their verdicts. `start` is the time from which replaced files are worth a note.
-fn choose(entries: &[Entry], verdicts: &[Verdict], start: i64) -> Chosen {
+fn choose(entries: &[Entry], verdicts: &[Verdict], start: i64, takes_uncertain: bool) -> Chosen {
     let mut chosen = Chosen::default();
     for (entry, verdict) in by_name(entries, verdicts).flat_map(counted) {
         match verdict {
@@ -106,9 +116,8 @@ fn choose(entries: &[Entry], verdicts: &[Verdict], start: i64) -> Chosen {
             Verdict::Replaced => chosen.left_out.push((entry.clone(), Omission::Replaced)),
             Verdict::Separate => chosen.left_out.push((entry.clone(), Omission::Separate)),
             Verdict::Older => chosen.left_out.push((entry.clone(), Omission::Older)),
-            Verdict::Part | Verdict::Uncertain => {
-                chosen.entries.push(Entry { is_uncertain: verdict == Verdict::Uncertain, ..entry.clone() });
-            }
+            Verdict::Uncertain if !takes_uncertain => chosen.left_out.push((entry.clone(), Omission::Uncertain)),
+            Verdict::Part | Verdict::Uncertain => chosen.entries.push(entry.clone()),
         }
     }
     chosen.mtime =

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::deletion::{Deletion, find_anchor};
 use super::join::{Join, Versions};
-use super::selection::select;
+use super::selection::{Chosen, select};
 use super::{DirId, Entry, History, LeftOut, Omission, Plan, Reads, Request, Stop};
 
 /// The directories in which a deletion begins, with the entries that the user may mean.
@@ -83,12 +83,12 @@ pub fn plan(history: &History, request: &Request) -> Result<Plan, Stop> {
         tops.add(*dir, uid);
     }
     let lists = Vec::from_iter(tops.dirs.iter().map(|(dir, entries)| (*dir, &entries[..])));
-    let selection = select(history, deletion.clone(), &lists).map_err(Stop::Read)?;
+    let selection = select(history, deletion.clone(), &lists, request.takes_uncertain).map_err(Stop::Read)?;
 
     // A prefix of another deletion counts only if it has an entry of this one, or might have.
     let counts = |dir: &DirId| {
         let is_included = Some(*dir) == top || history[*dir].entry().is_some_and(|entry| deletion.includes(entry));
-        is_included || selection.get(dir).is_none_or(|chosen| !chosen.entries.is_empty())
+        is_included || selection.get(dir).is_none_or(Chosen::may_have_entries)
     };
     let removed = removed.into_iter().filter(counts).filter_map(|dir| Some((dir, history[dir].entry()?.clone())));
     let versions = Versions { living: top.filter(|top| history[*top].removal.is_none()), removed: removed.collect() };

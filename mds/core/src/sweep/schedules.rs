@@ -1,11 +1,12 @@
 //! The snapshots that schedules make and remove (R117).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::{ClusterMap, Feature, MAX_STEP_NANOS};
 use pando_proto::mon::{RemoveSnapshots, Snapshot};
-use pando_proto::{Error, SubtreeId};
+use pando_proto::{Errno, Error, SubtreeId};
 
 use super::Moment;
 
@@ -24,6 +25,10 @@ pub struct Schedules {
     failures: BTreeMap<SubtreeId, (Duration, Error)>,
     /// The time of each last snapshot. A snapshot that its owner has removed is not made again in the same period.
     made_at: BTreeMap<SubtreeId, i64>,
+    /// The due schedules that a limit stops.
+    at_limit: BTreeSet<SubtreeId>,
+    /// The snapshot that each schedule has given up since its last new one.
+    given_up: BTreeMap<SubtreeId, u32>,
 }
 
 impl Schedules {
@@ -38,6 +43,8 @@ impl Schedules {
     pub fn due(&mut self, map: &ClusterMap, now: Moment) -> Vec<SubtreeId> {
         self.failures.retain(|_, (failed_at, _)| now.boottime < *failed_at + FAILURE_PAUSE);
         self.made_at.retain(|subtree, _| map.schedule_of(*subtree).is_some());
+        self.given_up.retain(|subtree, _| map.schedule_of(*subtree).is_some());
+        self.at_limit.clear();
         let mut due = Vec::new();
         for (subtree, schedule) in map.snapshots.iter().flat_map(|snapshots| &snapshots.schedules) {
             let last = map.last_scheduled(*subtree).max(self.made_at.get(subtree).copied());
@@ -45,19 +52,36 @@ impl Schedules {
             // R156: a snapshot from a clock that was ahead must not stop the schedule until its time.
             let last = last.filter(|last| *last <= now.wall.saturating_add(MAX_STEP_NANOS));
             let is_done = last.is_some_and(|last| last / period >= now.wall / period);
-            if is_done || self.failures.contains_key(subtree) || map.author_without_right(*subtree).is_some() {
+            if is_done || map.author_without_right(*subtree).is_some() {
                 continue;
             }
-            // A limit may end with the next expiry, so it causes no pause.
-            if map.check_scheduled_snapshot(*subtree).is_ok() {
+            // Only an attempt shows that snapshots hold too many bytes. Another limit may end at once, so it causes no pause.
+            let failure = self.failures.get(subtree).map(|(_, error)| error.errno);
+            if failure == Some(Errno::EDQUOT) || map.check_scheduled_snapshot(*subtree).is_err() {
+                self.at_limit.insert(*subtree);
+            } else if failure.is_none() {
                 due.push(*subtree);
             }
         }
         due
     }
 
+    /// Returns the removal of the oldest snapshot of each schedule that [`due`](Self::due) has found at a limit. A schedule
+    /// gives up only one for each that it makes, because others may take the room.
+    pub fn make_room(&mut self, map: &ClusterMap, now: i64) -> Option<RemoveSnapshots> {
+        // A removal may have failed.
+        let has_made_room =
+            |subtree| self.given_up.get(subtree).is_some_and(|number| map.open_snapshot(*number).is_none());
+        let waiting = self.at_limit.iter().filter(|subtree| !has_made_room(*subtree));
+        let oldest = Vec::from_iter(waiting.filter_map(|subtree| replaceable(map, *subtree, now)));
+        self.given_up.extend(oldest.iter().map(|snapshot| (SubtreeId(snapshot.subtree), snapshot.number)));
+        let numbers = Vec::from_iter(oldest.iter().map(|snapshot| snapshot.number));
+        (!numbers.is_empty()).then(|| RemoveSnapshots { numbers, ..RemoveSnapshots::default() })
+    }
+
     /// Notes the snapshot of a schedule for this time.
     pub fn note_made(&mut self, subtree: SubtreeId, time: i64) {
+        self.given_up.remove(&subtree);
         self.made_at.insert(subtree, time);
     }
 
@@ -70,6 +94,19 @@ impl Schedules {
     pub fn failure(&self) -> Option<&Error> {
         self.failures.values().max_by_key(|(failed_at, _)| *failed_at).map(|(_, error)| error)
     }
+}
+
+/// Returns the oldest snapshot of a schedule, if its removal leaves another one, and is enough for the limits on their number.
+/// Nobody knows whether it is enough for a limit on their bytes, so for that its time has to be over.
+fn replaceable(map: &ClusterMap, subtree: SubtreeId, now: i64) -> Option<&Snapshot> {
+    let mut own = map.snapshots_of(subtree).filter(|it| it.expires > 0 && !map.is_locked(it));
+    let (Some(oldest), Some(_)) = (own.next(), own.next()) else { return None };
+    if map.check_scheduled_snapshot(subtree).is_ok() {
+        return map.history.times.has_passed(oldest.expires, now).then_some(oldest);
+    }
+    let mut after = map.clone();
+    Arc::make_mut(after.snapshots.as_mut()?).by_number.remove(&oldest.number);
+    after.check_scheduled_snapshot(subtree).is_ok().then_some(oldest)
 }
 
 /// Returns the snapshot that the schedule of a subtree makes now. `date` is that time as a part of a name.

@@ -42,7 +42,7 @@ impl Space {
 pub(super) struct Shortage(Option<(Duration, Space, u64)>);
 
 impl Shortage {
-    pub fn has_dropped(&self) -> bool {
+    pub fn is_present(&self) -> bool {
         self.0.is_some()
     }
 

@@ -8,7 +8,7 @@ use pando_proto::generation::vintage_of;
 use pando_proto::mds::{PurgeRecord, RemovedNameRecord, Retention, SavedInodeRecord};
 use pando_proto::mon::TrashUsage;
 use pando_proto::osd::Record;
-use pando_proto::{Ino, ShardId};
+use pando_proto::{Ino, ShardId, SubtreeId};
 
 use super::ages::Ages;
 use super::{Page, Plan, Step};
@@ -27,6 +27,7 @@ const RECORD_BYTES: u64 = 128;
 pub struct TrashPass {
     /// The content of each trash, by its subtree.
     trashes: BTreeMap<u64, TrashUsage>,
+    /// The entries of the trashes that expire early.
     pub(super) ages: Ages,
     /// The time at which the first entry expires.
     pub(super) first_expiry: Option<i64>,
@@ -43,7 +44,7 @@ impl TrashPass {
                         continue;
                     };
                     if map.trash_keeps(&retention, now) {
-                        self.count(&retention, 1, 0);
+                        self.count(map, &retention, 1, 0);
                     } else {
                         plan.records.deletes.push(key);
                     }
@@ -54,7 +55,7 @@ impl TrashPass {
                     // A doomed inode may have lost a part of its content. It ends even if this clock is slower.
                     match retentions_of(inode).find(|retention| map.trash_keeps(retention, now)) {
                         Some(lasting) if !saved.is_doomed => {
-                            self.count(lasting, 0, inode.size.saturating_sub(inode.hole_bytes));
+                            self.count(map, lasting, 0, inode.size.saturating_sub(inode.hole_bytes));
                         }
                         _ => end_inode(&mut plan, ino, key, &saved, inode),
                     }
@@ -70,12 +71,14 @@ impl TrashPass {
         self.trashes.values().copied().collect()
     }
 
-    fn count(&mut self, retention: &Retention, entries: u64, bytes: u64) {
+    fn count(&mut self, map: &ClusterMap, retention: &Retention, entries: u64, bytes: u64) {
         let sum = self.trashes.entry(retention.trash).or_default();
         sum.subtree = retention.trash;
         sum.bytes = sum.bytes.saturating_add(bytes);
         sum.entries += entries;
-        self.ages.add(retention.removed_at, bytes.saturating_add(RECORD_BYTES));
+        if map.subtrees.get(&SubtreeId(retention.trash)).is_some_and(|trash| trash.trash_expires_early) {
+            self.ages.add(retention.removed_at, bytes.saturating_add(RECORD_BYTES));
+        }
         self.first_expiry = Some(self.first_expiry.map_or(retention.expires, |first| first.min(retention.expires)));
     }
 }

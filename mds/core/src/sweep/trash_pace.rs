@@ -47,7 +47,7 @@ pub struct TrashPace {
 impl TrashPace {
     /// Returns true if the next pass frees space that is short, and so must not pause between its pages.
     pub fn is_urgent(&self) -> bool {
-        self.shortage.has_dropped()
+        self.shortage.is_present()
     }
 
     /// Returns true if a trash has entries, or may get some. Only then the space matters.
@@ -86,17 +86,23 @@ impl TrashPace {
         let first_expiry = self.last_pass.first_expiry;
         if let Some(space) = space {
             // The last pass may be older than all entries. The next one finds them.
-            if space != Space::Enough && first_expiry.is_none() {
+            let may_drop = map.subtrees.values().any(|it| it.trash_expires_early && it.trash_seconds > 0);
+            if space != Space::Enough && may_drop && first_expiry.is_none() {
                 return TrashAction::Pass;
             }
             if let Some(divisor) = self.shortage.note(space, now.boottime)
                 && let Some(until) = self.last_pass.ages.end_of_oldest(divisor)
             {
-                return TrashAction::DropOldest(DropTrashRequest { until: until.min(now.wall), now: now.wall });
+                return TrashAction::DropOldest(DropTrashRequest {
+                    until: until.min(now.wall),
+                    now: now.wall,
+                    spares_others: true,
+                });
             }
         }
         let has_expired = first_expiry.is_some_and(|expiry| map.history.times.has_passed(expiry, now.wall));
-        let due = if has_expired { self.due_with_work } else { self.due };
+        // `pando health` needs the sizes of the trashes when space is low.
+        let due = if has_expired || self.is_urgent() { self.due_with_work } else { self.due };
         if now.boottime >= due { TrashAction::Pass } else { TrashAction::Rest }
     }
 }

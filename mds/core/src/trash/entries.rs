@@ -27,6 +27,8 @@ pub(super) struct Reader<'a> {
     pub caller: Option<&'a Caller>,
     /// The identity of the caller's credential, if that is limited.
     pub identity: Option<&'a dyn Identity>,
+    /// The last rename of the living directory, or of one above it.
+    pub moved_at: i64,
 }
 
 impl Reader<'_> {
@@ -34,6 +36,20 @@ impl Reader<'_> {
     fn may(&self, inode: &InodeRecord, mask: u32) -> bool {
         let who = Credentials::new(self.caller);
         who.owns(inode) || who.may(inode, mask)
+    }
+
+    /// Returns false if the directory may have belonged to another team at the removal of a name.
+    pub fn sees(&self, name: &RemovedNameRecord, found: &FoundInode) -> bool {
+        let has_right = self.identity.is_none_or(|identity| match (&name.subtrees[..], found) {
+            ([], FoundInode::Removed(subtree, _)) => identity.may_read_in(*subtree),
+            ([], FoundInode::Linked) => true,
+            (subtrees, _) => subtrees.iter().any(|subtree| identity.has_own_right(SubtreeId(*subtree))),
+        });
+        // Other directories have protected the name before a rename. A log has one clock for both calls.
+        let called_at = name.remover.as_ref().map(|remover| remover.called_at);
+        let removed_at = called_at.or(name.retention.map(|retention| retention.removed_at));
+        let who = Credentials::new(self.caller);
+        has_right && (removed_at > Some(self.moved_at) || who.is_root() || who.uid == name.uid)
     }
 
     /// Checks that the caller may pass through a removed directory, and with `lists` also list it.

@@ -8,6 +8,8 @@ mod in_force;
 mod read;
 mod retentions;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use pando_proto::mds::{RemovalManner, RemovedNameRecord, Remover, Retention, SavedInodeRecord};
 use pando_proto::{Ino, SubtreeId};
@@ -26,7 +28,7 @@ use crate::view::View;
 const MAX_PROGRAM_BYTES: usize = 16;
 
 /// The way in which a subtree keeps the deletions of one moment.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Keeping {
     /// The time by the clock of the rank. An entry of a log has the time of its client instead.
     pub now: i64,
@@ -34,18 +36,20 @@ pub struct Keeping {
     pub retention: Option<Retention>,
     /// The nearest subtree at or above this one that cannot be merged.
     pub fixed_subtree: SubtreeId,
+    /// This subtree, and those above it.
+    pub subtrees: Arc<[u64]>,
     /// All ranks know the removers of names, and inodes with several retentions (R56).
     pub has_removers: bool,
 }
 
 /// Returns the retention of a name that the running operation removes.
 pub(crate) fn retention(view: &View<'_>) -> Option<Retention> {
-    view.ctx.keeping?.retention
+    view.ctx.keeping.as_ref()?.retention
 }
 
 /// Notes who deletes the name of the running operation (R116). Without this call, a name counts as replaced.
 pub(crate) fn note_remover(view: &mut View<'_>, told: Option<&Remover>) {
-    if retention(view).is_none() || !view.ctx.keeping.is_some_and(|keeping| keeping.has_removers) {
+    if retention(view).is_none() || !view.ctx.keeping.as_ref().is_some_and(|keeping| keeping.has_removers) {
         return;
     }
     let told = told.cloned().unwrap_or_default();
@@ -55,7 +59,7 @@ pub(crate) fn note_remover(view: &mut View<'_>, told: Option<&Remover>) {
 
 /// Returns the remover for the record of a name.
 fn remover_of(view: &View<'_>) -> Option<Remover> {
-    view.ctx.keeping.filter(|keeping| keeping.has_removers)?;
+    view.ctx.keeping.as_ref().filter(|keeping| keeping.has_removers)?;
     let replacer = || Remover { manner: RemovalManner::Replaced.into(), called_at: view.now(), ..Remover::default() };
     Some(view.remover.clone().unwrap_or_else(replacer))
 }
@@ -65,8 +69,16 @@ pub(crate) fn keep_name(view: &mut View<'_>, dir: Ino, name: &Bytes, ino: Ino, i
     let Some(retention) = retention(view) else { return Ok(()) };
     let dir_mtime = view.child(dir)?.mtime;
     let Inode { kind, uid, size, .. } = *inode;
-    let record =
-        RemovedNameRecord { retention: Some(retention), dir_mtime, kind, uid, size, remover: remover_of(view) };
+    let subtrees = view.ctx.keeping.as_ref().map(|keeping| keeping.subtrees.to_vec()).unwrap_or_default();
+    let record = RemovedNameRecord {
+        retention: Some(retention),
+        dir_mtime,
+        kind,
+        uid,
+        size,
+        remover: remover_of(view),
+        subtrees,
+    };
     view.put_record(Key::removed_name(dir, name.clone(), retention.removed_at, ino), Some(encode(&record)));
     Ok(())
 }
@@ -80,8 +92,8 @@ pub(crate) fn keep_foreign_name(view: &mut View<'_>, dir: Ino, name: &Bytes, ino
 
 /// Stages an inode that ends as a saved one. Returns false if no trash keeps a name of it.
 pub(crate) fn save_inode(view: &mut View<'_>, ino: Ino, inode: &Inode) -> OpResult<bool> {
-    let is_kept = |keeping: &Keeping| retentions_of(inode).any(|retention| keeping.now < retention.expires);
-    let Some(keeping) = view.ctx.keeping.filter(is_kept) else { return Ok(false) };
+    let is_kept = |keeping: &&Keeping| retentions_of(inode).any(|retention| keeping.now < retention.expires);
+    let Some(keeping) = view.ctx.keeping.as_ref().filter(is_kept) else { return Ok(false) };
     check_writable(view, ino)?;
     let inode = Inode { nlink: 0, dead: true, locks: Vec::new(), ..inode.clone() };
     let record = SavedInodeRecord { inode: Some(inode), subtree: keeping.fixed_subtree.0, is_doomed: false };

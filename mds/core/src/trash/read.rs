@@ -4,6 +4,7 @@ use std::num::NonZeroUsize;
 
 use bytes::Bytes;
 use lru::LruCache;
+use pando_cluster_map::dropped_until;
 use pando_proto::mds::{
     ReadTrashRequest, ReadTrashResponse, RemovedNameRecord, SavedInodeRecord, TrashEntry, TrashKey,
 };
@@ -32,9 +33,9 @@ type Found = (RemovedNameRecord, FoundInode);
 type Entries = (Vec<TrashEntry>, Option<TrashKey>);
 
 /// The ways that callers have passed: the living directory at the start, the removed one at the end, and the encoded
-/// caller. Without them, a restore would check each directory again for each level below it.
+/// caller; each with the last rename on it. Without them, a restore would check each directory again for each level below it.
 #[derive(Debug)]
-pub struct PassedWays(LruCache<(Ino, Ino, Vec<u8>), (), FxBuildHasher>);
+pub struct PassedWays(LruCache<(Ino, Ino, Vec<u8>), i64, FxBuildHasher>);
 
 impl Default for PassedWays {
     fn default() -> Self {
@@ -56,6 +57,8 @@ pub struct TrashRead {
     pub subtree: SubtreeId,
     /// The time by the clock of the rank.
     pub now: i64,
+    /// The last rename of that directory, or of one above it in the subtree.
+    pub moved_at: i64,
 }
 
 fn record_key(dir: Ino, key: &TrashKey) -> Key {
@@ -77,54 +80,68 @@ impl TrashRead {
 
     fn answer(&self, context: &mut ReadContext<'_>, ways: &mut PassedWays) -> OpResult<ReadTrashResponse> {
         let ReadContext { map, identity, .. } = *context;
-        let reader = Reader { caller: self.request.caller.as_ref(), identity };
-        let dir = self.descend(context, &reader, ways)?;
+        let mut reader = Reader { caller: self.request.caller.as_ref(), identity, moved_at: self.moved_at };
+        let dir = self.descend(context, &mut reader, ways)?;
         let (entries, next_after) = if self.request.contents.is_empty() {
             self.list(context, &reader, dir)?
         } else {
             self.contents(context, &reader, dir)?
         };
-        let time = map.trash_over(self.subtree).and_then(|(_, time)| i64::try_from(time.as_nanos()).ok());
-        let expired_until = time.map_or(0, |time| self.now.saturating_sub(time));
-        let complete_since = expired_until.max(map.trash.map_or(0, |trash| trash.dropped_until));
-        Ok(ReadTrashResponse { ino: self.dir.0, entries, next_after, complete_since })
+        let complete_since = map.trash_over(self.subtree).map_or(dropped_until(map, self.subtree), |(trash, time)| {
+            let expired_until = self.now.saturating_sub(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX));
+            expired_until.max(dropped_until(map, trash))
+        });
+        Ok(ReadTrashResponse { ino: self.dir.0, entries, next_after, complete_since, moved_at: self.moved_at })
     }
 
     /// Checks the way through the removed directories of the request, and returns the last one.
-    fn descend(&self, context: &mut ReadContext<'_>, reader: &Reader<'_>, ways: &mut PassedWays) -> OpResult<Ino> {
+    fn descend(&self, context: &mut ReadContext<'_>, reader: &mut Reader<'_>, ways: &mut PassedWays) -> OpResult<Ino> {
         let ReadTrashRequest { below, name, contents, caller, .. } = &self.request;
         let Some((last, above)) = below.split_last() else { return Ok(self.dir) };
         let caller = caller.as_ref().map(|caller| caller.encode_to_vec()).unwrap_or_default();
         let way_to = |key: &TrashKey| (self.dir, Ino(key.ino), caller.clone());
         // A removed directory keeps its permissions. The last one is always checked, because its entry may have ended.
-        let (first, below) = match above.iter().rposition(|key| ways.0.get(&way_to(key)).is_some()) {
-            Some(passed) => (Ino(below[passed].ino), &below[passed + 1..]),
-            None => (self.dir, &below[..]),
-        };
+        let passed = above.iter().enumerate().rev().find_map(|(at, key)| Some((at, *ways.0.get(&way_to(key))?)));
+        let (first, below) = passed.map_or((self.dir, &below[..]), |(at, _)| (Ino(below[at].ino), &below[at + 1..]));
+        reader.moved_at = passed.map_or(0, |(_, moved_at)| moved_at).max(reader.moved_at);
         let dirs = std::iter::once(first).chain(below.iter().map(|key| Ino(key.ino)));
-        let found = collect_all(dirs.zip(below).map(|(dir, key)| self.find(context, dir, key)))?;
+        let found = collect_all(dirs.zip(below).map(|(dir, key)| self.find(context, reader, dir, key)))?;
         for (at, found) in found.into_iter().enumerate() {
             let ended =
                 || Error::explained(Errno::ENOENT, "the trash does not keep this directory any more".to_owned());
             let lists = at + 1 == below.len() && name.is_empty() && contents.is_empty();
-            reader.check_directory(&found.ok_or_else(ended)?.1, lists)?;
-        }
-        if caller.len() <= MAX_CALLER_BYTES {
+            let (_, found) = found.filter(|(name, inode)| reader.sees(name, inode)).ok_or_else(ended)?;
+            reader.check_directory(&found, lists)?;
+            if let FoundInode::Removed(_, inode) = found {
+                reader.moved_at = reader.moved_at.max(inode.placed_at);
+            }
             // A restore reads the attributes of the directories on its way back, so some of those above count too.
-            for key in &below[below.len().saturating_sub(MAX_PASSED_WAYS.get() / 2)..] {
-                ways.0.put(way_to(key), ());
+            if caller.len() <= MAX_CALLER_BYTES && below.len() - at <= MAX_PASSED_WAYS.get() / 2 {
+                ways.0.put(way_to(&below[at]), reader.moved_at);
             }
         }
         Ok(Ino(last.ino))
     }
 
-    /// Reads a removed name with its inode, unless it has ended.
-    fn find(&self, context: &mut ReadContext<'_>, dir: Ino, key: &TrashKey) -> OpResult<Option<Found>> {
+    /// Reads a removed name with its inode, unless it has ended, or is not for this reader.
+    fn find(
+        &self,
+        context: &mut ReadContext<'_>,
+        reader: &Reader<'_>,
+        dir: Ino,
+        key: &TrashKey,
+    ) -> OpResult<Option<Found>> {
         let Some(name) = context.excerpt.record(record_key(dir, key))? else { return Ok(None) };
-        self.with_inode(context, name, Ino(key.ino))
+        self.with_inode(context, reader, name, Ino(key.ino))
     }
 
-    fn with_inode(&self, context: &mut ReadContext<'_>, name: RemovedNameRecord, ino: Ino) -> OpResult<Option<Found>> {
+    fn with_inode(
+        &self,
+        context: &mut ReadContext<'_>,
+        reader: &Reader<'_>,
+        name: RemovedNameRecord,
+        ino: Ino,
+    ) -> OpResult<Option<Found>> {
         if !name.retention.is_some_and(|retention| context.map.trash_keeps(&retention, self.now)) {
             return Ok(None);
         }
@@ -139,7 +156,7 @@ impl TrashRead {
                 _ => return Ok(None),
             },
         };
-        Ok(Some((name, inode)))
+        Ok(reader.sees(&name, &inode).then_some((name, inode)))
     }
 
     /// Returns a page of the entries of a directory.
@@ -157,7 +174,7 @@ impl TrashRead {
             if page.has_more {
                 last = Some(key.clone());
             }
-            let found = self.with_inode(context, decode_record(value)?, removal.ino)?;
+            let found = self.with_inode(context, reader, decode_record(value)?, removal.ino)?;
             Ok(found.map(|(name, inode)| reader.entry(dir, key, &name, &inode)))
         });
         Ok((collect_all(entries)?.into_iter().flatten().collect(), last))
@@ -166,7 +183,7 @@ impl TrashRead {
     /// Returns the entries of the request with their contents, as far as they fit.
     fn contents(&self, context: &mut ReadContext<'_>, reader: &Reader<'_>, dir: Ino) -> OpResult<Entries> {
         let keys = &self.request.contents;
-        let found = collect_all(keys.iter().map(|key| self.find(context, dir, key)))?;
+        let found = collect_all(keys.iter().map(|key| self.find(context, reader, dir, key)))?;
         let mut entries = Vec::new();
         let mut bytes = 0;
         let mut last = None;

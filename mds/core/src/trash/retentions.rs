@@ -25,7 +25,7 @@ fn outlasting(one: Retention, other: Retention, trash: u64) -> Retention {
 }
 
 /// Lets an inode be kept for as long as a further removed name.
-pub(crate) fn extend_retention(inode: &mut Inode, added: Option<Retention>, keeping: Option<Keeping>) {
+pub(crate) fn extend_retention(inode: &mut Inode, added: Option<Retention>, keeping: Option<&Keeping>) {
     let Some(mut last) = added else { return };
     // A rank of release 0.4 reads only the last retention.
     let keeps_others = keeping.is_none_or(|keeping| keeping.has_removers);

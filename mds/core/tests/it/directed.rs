@@ -244,7 +244,8 @@ impl Shell {
 
     fn run(&mut self, op: Op) -> Result<Reply, Errno> {
         self.context.now += 1;
-        self.context.keeping = Trash::of(&self.map, ROOT_SUBTREE).map(|it| it.keeping(&self.map, self.context.now));
+        self.context.keeping =
+            Trash::of(&self.map, ROOT_SUBTREE).map(|it| it.keeping(&self.map, self.context.now, false));
         self.context.source = self.read_source(&op).map_err(|error| error.errno)?;
         let operation = Operation { op: Some(op.clone()) };
         let mut result = self.decide(|ns, context| ns.apply(&operation, context));

@@ -178,7 +178,7 @@ impl Forest {
             now: self.now,
             client: ClientId(client),
             awaited: awaited.contains(&client),
-            keeping: Trash::of(map, subtree).map(|trash| trash.keeping(map, self.now)),
+            keeping: Trash::of(map, subtree).map(|trash| trash.keeping(map, self.now, false)),
             map_epoch: map.epoch.0,
             limits: self.limits.clone(),
             ..Context::default()

@@ -214,6 +214,10 @@ fn check(world: &World, path: &Path, request: &Request) -> usize {
             assert!(restored.insert(&*world.nodes[file].path, (file, ways.len() - 1)).is_none(), "a name comes twice");
         }
     }
+    // These entries name no process, so only the last one is certain. A put as the last one makes the restore go by time.
+    let has_replaced = world.nodes.iter().any(|node| matches!(node.removal, Some((_, RemovalManner::Replaced))));
+    let takes_all = request.takes_uncertain || request.is_by_time || has_replaced;
+    assert!(takes_all || restored.len() <= 1, "R116: uncertain names come back: {restored:?}");
     // The user has named this directory, so he answers for what was above it.
     let is_reachable = |at: usize| world.above(at).all(|dir| world.nodes[dir].lets_in(request.uid));
     let is_removal = |at: usize| world.nodes[at].path == path && world.nodes[at].removal.is_some();
@@ -242,7 +246,9 @@ fn check(world: &World, path: &Path, request: &Request) -> usize {
     }
     for (at, file) in last_deleted.iter().filter(|_| request.uid == 0 && !plan.folders.is_empty()) {
         let is_left_out = plan.left_out.iter().any(|it| at.starts_with(&it.path));
-        let has_other_kind = restored.keys().any(|other| at.starts_with(other) || other.starts_with(at));
+        let uncertain = plan.left_out.iter().filter(|it| it.why == Omission::Uncertain).map(|it| it.path.as_path());
+        let has_other_kind =
+            restored.keys().copied().chain(uncertain).any(|other| at.starts_with(other) || other.starts_with(at));
         assert!(restored.contains_key(at) || is_left_out || has_other_kind, "R116: {at:?} ({file}) is lost silently");
     }
     joined
@@ -265,7 +271,7 @@ fn r116_equal_prefixes_join_up_to_the_first_other_one() {
     // The second `/d` is private, and the others are public.
     let steps = [(false, 0, 0xffff), (false, 0, 0), (false, 1, 0xffff), (false, 2, 0xffff)];
     let world = world_after(&steps.map(|(is_kept, key, x)| (is_kept, key, if x == 0 { 0 } else { 0o556 })));
-    let request = Request { since: 1000, ..Request::default() };
+    let request = Request { since: 1000, takes_uncertain: true, ..Request::default() };
     assert_eq!(check(&world, Path::new("/d"), &request), 1);
     let (plan, _) = world.plan(Path::new("/d"), request).unwrap();
     let left_out = Vec::from_iter(plan.left_out.iter().map(|it| (it.entry.key.removed_at, it.why)));
@@ -281,10 +287,11 @@ proptest! {
         uid in prop_oneof![3 => Just(0u32), 1 => 1..3u32],
         is_elsewhere: bool,
         is_by_time: bool,
+        takes_uncertain: bool,
     ) {
         let world = world_after(&steps);
         for path in DIRS {
-            check(&world, Path::new(path), &Request { uid, since: 1000, is_elsewhere, is_by_time, ..Request::default() });
+            check(&world, Path::new(path), &Request { uid, since: 1000, is_elsewhere, is_by_time, takes_uncertain, ..Request::default() });
         }
     }
 }

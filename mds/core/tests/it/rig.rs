@@ -168,7 +168,7 @@ impl Rig {
     }
 
     fn context(&self, client: ClientId) -> Context {
-        Context { now: self.now, client, keeping: self.keeping, ..Context::default() }
+        Context { now: self.now, client, keeping: self.keeping.clone(), ..Context::default() }
     }
 
     pub fn commit(&mut self, change: Change) {

@@ -12,16 +12,19 @@ use super::*;
 use crate::subtree::tests::rig::*;
 
 #[test]
-fn r99_deletions_are_kept_by_the_present_map_unless_the_pool_is_full() {
+fn r99_deletions_are_kept_unless_the_pool_is_full_and_the_trash_expires_early() {
     let mut view = view(map());
     let full_pgs = FullPgs::default();
     assert!(view.keeping(5, &full_pgs).is_none());
     let mut map = ClusterMap { trash: Some(Default::default()), first_metadata_pgs: 1, ..map() };
     own_in(&mut map).trash_seconds = 1;
-    view.replace_map(Arc::new(map));
+    view.replace_map(Arc::new(map.clone()));
     assert_eq!(view.keeping(5, &full_pgs).and_then(|it| it.retention).map(|it| it.expires), Some(1_000_000_005));
     full_pgs.note_report(view.map.pg_of_shard(ShardId(0)), ShardId(0), Fullness::Full, Duration::ZERO);
-    assert!(view.keeping(5, &full_pgs).is_none());
+    assert!(view.keeping(5, &full_pgs).unwrap().retention.is_some());
+    own_in(&mut map).trash_expires_early = true;
+    view.replace_map(Arc::new(map));
+    assert!(view.keeping(5, &full_pgs).unwrap().retention.is_none());
 }
 
 #[test]

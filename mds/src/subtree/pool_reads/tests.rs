@@ -154,7 +154,7 @@ impl Trashed {
         own_in(&mut map).trash_seconds = 10;
         let mut tree = Tree::new();
         tree.context.now = 100 * SECOND;
-        tree.context.keeping = Trash::of(&map, OWN.subtree).map(|trash| trash.keeping(&map, tree.context.now));
+        tree.context.keeping = Trash::of(&map, OWN.subtree).map(|trash| trash.keeping(&map, tree.context.now, false));
         for op in ops {
             tree.run(op);
         }
@@ -162,7 +162,7 @@ impl Trashed {
     }
 
     fn read(&self, request: ReadTrashRequest) -> Result<ReadTrashResponse, Errno> {
-        let read = TrashRead { request, dir: OWN.root, subtree: OWN.subtree, now: self.tree.context.now };
+        let read = TrashRead { request, dir: OWN.root, subtree: OWN.subtree, now: self.tree.context.now, moved_at: 0 };
         run(&self.tree, &self.map, |context| read.run(context, &mut self.ways.borrow_mut()))
             .map_err(|error| error.errno)
     }

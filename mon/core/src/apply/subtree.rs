@@ -216,6 +216,7 @@ pub(super) fn merge(map: &mut ClusterMap, command: &MergeSubtree) -> Applied {
     let settled: BTreeSet<SubtreeId> = settled.collect();
     check_merge_count(map, &settled)?;
     settle_merges(map, &settled);
+    super::trash::note_merge(map, child_id);
     remove_child(map, child_id, parent_id, fence)
 }
 

@@ -15,6 +15,7 @@ use pando_rpc::rough_duration;
 use super::activity::RankLoads;
 use super::health::names;
 use super::osd_warnings::CURE_FOR_SPACE;
+use super::space::Space;
 use crate::mon::Mon;
 use crate::observer::{short_text, subtree_text};
 
@@ -22,6 +23,8 @@ use crate::observer::{short_text, subtree_text};
 const NEARLY_REACHED: f64 = 0.9;
 /// Time for which the status says that entries of the trash were dropped.
 const DROP_NOTICE_TIME: Duration = Duration::from_secs(86_400);
+/// A trash with less than this part of all data is not what fills the disks.
+const LARGE_TRASH_DIVISOR: u64 = 20;
 /// Directories in a summary of the activity, and children in a listing.
 pub(super) const MAX_DIRECTORIES: usize = 256;
 const MAX_CHILDREN: usize = 100;
@@ -71,7 +74,12 @@ pub(super) fn list(map: &ClusterMap, loads: &RankLoads) -> Vec<DirectoryUsage> {
             ..describe(map, *id, subtree)
         }
     };
-    map.subtrees.iter().filter(|(_, subtree)| is_listed(subtree)).map(with_figures).collect()
+    // A trash that is switched off still has its entries.
+    map.subtrees
+        .iter()
+        .filter(|(id, subtree)| is_listed(subtree) || trashes.contains_key(&id.0))
+        .map(with_figures)
+        .collect()
 }
 
 /// Lists the expiry rules, sorted by path.
@@ -142,14 +150,26 @@ pub(super) fn advice(map: &ClusterMap, directories: &[DirectoryUsage], now: i64)
         ));
     }
     let between = |from: i64, to: i64| Duration::from_nanos(to.saturating_sub(from).max(0).cast_unsigned());
-    if let Some(trash) = map.trash.filter(|it| it.dropped_at != 0 && between(it.dropped_at, now) < DROP_NOTICE_TIME) {
+    if let Some(trash) =
+        map.trash.as_ref().filter(|it| it.dropped_at != 0 && between(it.dropped_at, now) < DROP_NOTICE_TIME)
+    {
         advice.push(format!(
-            "space was low {} ago, so the trash has dropped all that was then older than {}: {CURE_FOR_SPACE}",
+            "space was low {} ago, so the trash has dropped its oldest entries: {CURE_FOR_SPACE}",
             rough_duration(between(trash.dropped_at, now)),
-            rough_duration(between(trash.dropped_until, trash.dropped_at)),
         ));
     }
     advice
+}
+
+/// Names the large trashes that hold more than can still be written.
+pub(super) fn of_large_trashes(map: &ClusterMap, space: &Space, directories: &[DirectoryUsage]) -> Option<String> {
+    let copies = map.pgs.values().map(|pg| pg.members.len() as u64).max().unwrap_or(1).max(1);
+    let limit = space.writable_bytes.max(space.held_bytes / copies / LARGE_TRASH_DIVISOR);
+    let mut large = Vec::from_iter(directories.iter().filter(|it| it.trash_bytes > limit));
+    large.sort_by_key(|it| Reverse(it.trash_bytes));
+    let paths = names(large.iter().map(|it| format!("{} ({} MiB)", it.name, it.trash_bytes >> 20)));
+    (!paths.is_empty() && map.osds.values().any(|osd| osd.up))
+        .then(|| format!("the trash of {paths} is filling the disks: run `pando trash empty DIR`, or add OSDs"))
 }
 
 /// Asks the owner of a directory for the largest directories in it.

@@ -42,7 +42,7 @@ impl ClusterState {
             mirrors::problems(&mirrors),
         ];
         let jobs = jobs::summarize(&map, &loads);
-        let mut status = status(&map, &known, problems.concat(), jobs, *leader.leadership.borrow());
+        let mut status = status(&map, &known, &directories, problems.concat(), jobs, *leader.leadership.borrow());
         status.warnings.extend(directories::advice(&map, &directories, now));
         status.warnings.extend(mirrors::advice(&mirrors));
         Ok(Self { map, known, status, directories, schedules, mirrors })
@@ -57,6 +57,7 @@ pub(super) fn is_full(disk: &mon::DiskUsage) -> bool {
 fn status(
     map: &ClusterMap,
     known: &Status,
+    directories: &[mon::DirectoryUsage],
     further_problems: Vec<String>,
     jobs: Vec<mon::JobReport>,
     leadership: Leadership,
@@ -74,10 +75,12 @@ fn status(
     let bucket_reports: Vec<_> = osds.map(|(id, _)| report(Daemon::Osd(*id))).collect();
     let (advice, faults): (Vec<_>, Vec<_>) =
         database_reports.iter().chain(&bucket_reports).partition(|it| it.is_advice);
+    let large_trashes = directories::of_large_trashes(map, &space, directories);
     let health = health::judge(
         map,
         known,
-        [warnings(map, known), store_warnings(&faults), further_problems, jobs::problems(map, &jobs)].concat(),
+        [warnings(map, known, large_trashes), store_warnings(&faults), further_problems, jobs::problems(map, &jobs)]
+            .concat(),
     );
     mon::GetStatusResponse {
         expiries: directories::expiries(map),
@@ -139,7 +142,7 @@ fn store_warnings(reports: &[&mon::StoreReport]) -> Vec<String> {
     daemons.into_iter().map(|(problem, daemons)| format!("{}: {problem}", daemons.join(", "))).collect()
 }
 
-fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
+fn warnings(map: &ClusterMap, known: &Status, large_trashes: Option<String>) -> Vec<String> {
     let mut warnings = Vec::new();
     if !map.exists() {
         warnings.push("these mons hold no cluster: make one with `pando-mon --bootstrap`".to_owned());
@@ -159,6 +162,7 @@ fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
             "{one} cannot reach {other}, though the mons reach both: check the network between them{effect}"
         ));
     }
+    warnings.extend(large_trashes);
     warnings.extend(osd_warnings::of_osds(map, known));
     warnings.extend(osd_warnings::of_losses(map));
     if known.storage.scrub.damage_count > 0 {

@@ -88,3 +88,36 @@ fn r118_a_snapshot_expires_at_its_time_unless_it_is_locked() {
         assert_eq!((removal.numbers, removal.is_expiry), (vec![2], is_expiry));
     }
 }
+
+#[test]
+fn r117_at_a_limit_a_schedule_gives_up_one_snapshot_for_each_new_one() {
+    let with_snapshots = |count, own: &[u32]| {
+        let mut map = with_schedule();
+        for number in 1..=count {
+            add_snapshot(&mut map, number, LEFT).expires = own.contains(&number).into();
+        }
+        map
+    };
+    let room_in = |schedules: &mut Schedules, map: &ClusterMap, second| {
+        assert_eq!(schedules.due(map, at(second)), []);
+        schedules.make_room(map, at(second).wall).map(|removal| removal.numbers)
+    };
+    let limit = pando_cluster_map::snapshots::MAX_PER_DIRECTORY as u32;
+    let full = with_snapshots(limit, &[3, 5, 7]);
+    let mut schedules = Schedules::default();
+    // The first removal fails.
+    assert_eq!([100, 101].map(|second| room_in(&mut schedules, &full, second)), [Some(vec![3]), Some(vec![3])]);
+    // Somebody else has taken the room.
+    let mut taken = with_snapshots(limit + 1, &[5, 7]);
+    snapshots_in(&mut taken).by_number.remove(&3);
+    assert_eq!(room_in(&mut schedules, &taken, 200), None);
+    schedules.note_made(LEFT, 210 * SECOND);
+    assert_eq!([220, 240].map(|second| room_in(&mut schedules, &taken, second)), [None, Some(vec![5])]);
+    // The last snapshot stays, and so does one whose room would be too little.
+    for map in [with_snapshots(limit, &[3]), with_snapshots(limit + 1, &[3, 5])] {
+        assert_eq!(room_in(&mut Schedules::default(), &map, 100), None);
+    }
+    let mut schedules = Schedules::default();
+    schedules.note_failure(LEFT, seconds(100), Error::posix(pando_proto::Errno::EDQUOT));
+    assert_eq!(room_in(&mut schedules, &with_snapshots(2, &[1, 2]), 101), Some(vec![1]));
+}

@@ -89,9 +89,29 @@ fn r100_entries_stay_and_count_until_their_last_retention_ends() {
 }
 
 /// Returns the pace after a pass from second 0 on, which has left names that were removed in the seconds 1 to `names`.
+fn expiring_early() -> ClusterMap {
+    let mut map = cluster();
+    for subtree in map.subtrees.values_mut() {
+        subtree.trash_seconds = 60;
+        subtree.trash_expires_early = true;
+    }
+    map
+}
+
+#[test]
+fn r100_an_ordinary_trash_loses_nothing_in_a_full_cluster() {
+    let map = cluster();
+    let mut pass = TrashPass::default();
+    pass.sweep_page(&map, 0, SHARD, vec![name(retention(1, 9000))]);
+    let mut pace = TrashPace::default();
+    pace.end_pass(&map, pass, true, seconds(0), seconds(50));
+    let actions = [51, 170].map(|second| pace.next_action(&map, &map, Some(Space::Full), at(second)));
+    assert_eq!((actions, pace.is_urgent()), ([TrashAction::Rest, TrashAction::Pass], true));
+}
+
 fn pace_after(pass_seconds: u64, is_whole: bool, names: i64, expires: i64) -> TrashPace {
     let mut pass = TrashPass::default();
-    pass.sweep_page(&cluster(), 0, SHARD, (1..=names).map(|second| name(retention(second, expires))).collect());
+    pass.sweep_page(&expiring_early(), 0, SHARD, (1..=names).map(|second| name(retention(second, expires))).collect());
     let mut pace = TrashPace::default();
     pace.end_pass(&cluster(), pass, is_whole, seconds(0), seconds(pass_seconds));
     pace
@@ -129,12 +149,14 @@ fn r100_the_rests_grow_while_no_trash_is_in_use() {
 
 #[test]
 fn r100_a_changed_trash_or_a_shortage_ends_the_rest() {
-    let map = cluster();
+    let map = expiring_early();
     let emptied = ClusterMap { trash: Some(TrashHistory::default()), ..cluster() };
     assert_eq!(pace_after(50, true, 1, 9000).next_action(&map, &emptied, None, at(51)), TrashAction::Pass);
     assert_eq!(pace_after(50, true, 0, 9000).next_action(&map, &map, Some(Space::Low(9)), at(51)), TrashAction::Pass);
 
-    let dropping = |until, now| TrashAction::DropOldest(DropTrashRequest { until: until * SECOND, now: now * SECOND });
+    let dropping = |until, now| {
+        TrashAction::DropOldest(DropTrashRequest { until: until * SECOND, now: now * SECOND, spares_others: true })
+    };
     let mut pace = pace_after(50, true, 64, 9000);
     assert_eq!((pace.next_action(&map, &map, None, at(99)), pace.is_urgent()), (TrashAction::Rest, false));
     for (second, action) in [(100, dropping(4, 100)), (159, TrashAction::Rest), (160, dropping(8, 160))] {

@@ -17,12 +17,22 @@ const SECOND: i64 = 1_000_000_000;
 impl Shell {
     pub(super) fn set_trash(&mut self, seconds: u64) {
         let keep_seconds = Some(seconds);
-        self.command(Command::SetTrash(SetTrashRequest { subtree: ROOT_SUBTREE.0, keep_seconds, empties: false }));
+        self.command(Command::SetTrash(SetTrashRequest {
+            subtree: ROOT_SUBTREE.0,
+            keep_seconds,
+            ..Default::default()
+        }));
     }
 
     fn read_trash(&mut self, request: ReadTrashRequest, ways: &mut PassedWays) -> Result<ReadTrashResponse, Errno> {
         let Reply::ReadTrash(start) = self.run(Op::ReadTrash(request.clone()))? else { panic!("wrong reply") };
-        let read = TrashRead { request, dir: Ino(start.ino), subtree: ROOT_SUBTREE, now: self.context.now };
+        let read = TrashRead {
+            request,
+            dir: Ino(start.ino),
+            subtree: ROOT_SUBTREE,
+            now: self.context.now,
+            moved_at: start.moved_at,
+        };
         self.read(|context| read.run(context, ways)).map_err(|error| error.errno)
     }
 
@@ -209,4 +219,23 @@ fn r148_the_file_that_a_put_replaces_is_no_deletion() {
     shell.ok(Op::PutFile(PutFileRequest { target: at("a"), content, ..Default::default() }.into()));
     let entries = shell.trash_page(of_root(0)).entries;
     assert_eq!(Vec::from_iter(entries.into_iter().map(|it| it.remover.unwrap().manner())), [RemovalManner::Replaced]);
+}
+
+#[test]
+fn r99_the_entries_from_before_a_move_are_only_for_their_owners_and_root() {
+    let mut shell = with_trash();
+    for op in [mkdir("old"), mkdir("old/d"), write_file("old/d/early", b"1"), unlink("old/d/early")] {
+        shell.ok(op);
+    }
+    let names_for = |shell: &mut Shell, uid, dir| {
+        let page = shell.trash_page(ReadTrashRequest { target: at(dir), ..of_root(uid) });
+        Vec::from_iter(keys(&page).into_iter().map(|key| key.name))
+    };
+    assert_eq!(names_for(&mut shell, 7, "old/d"), ["early"]);
+    for op in [mv("old", "new"), write_file("new/d/late", b"2"), unlink("new/d/late")] {
+        shell.context.now += 1;
+        shell.ok(op);
+    }
+    assert_eq!(names_for(&mut shell, 7, "new/d"), ["late"]);
+    assert_eq!(names_for(&mut shell, 0, "new/d"), ["early", "late"]);
 }

@@ -26,6 +26,10 @@ impl Identity for Team {
         subtree == self.0
     }
 
+    fn has_own_right(&self, subtree: SubtreeId) -> bool {
+        subtree == self.0
+    }
+
     fn read_token(&self, _: &ClusterMap, epoch: Epoch, ino: Ino, _: &InodeRecord) -> Option<ObjectToken> {
         Some(ObjectToken { ino: ino.0, ..ObjectToken::unsigned(epoch) })
     }

@@ -26,7 +26,7 @@ use crate::rig::{at, read_page};
 pub struct End {
     at: i64,
     pub has_come: bool,
-    gives_way: bool,
+    pub gives_way: bool,
     remover: u32,
     place: (Id, String),
 }

@@ -42,13 +42,14 @@ pub struct Trashes {
 
 impl Forest {
     pub fn set_trash(&mut self, subtree: SubtreeId, keep_seconds: Option<u64>, empties: bool) {
-        self.command(&Command::SetTrash(SetTrashRequest { subtree: subtree.0, keep_seconds, empties }));
+        let expires_early = keep_seconds.is_some_and(|seconds| seconds % 2 == 1);
+        self.command(&Command::SetTrash(SetTrashRequest { subtree: subtree.0, keep_seconds, empties, expires_early }));
         self.note_ended_entries();
     }
 
     /// Ends the entries that were removed until this time, as the sweep does when space is low.
     pub fn drop_trash(&mut self, until: i64) {
-        self.command(&Command::DropTrash(DropTrashRequest { until, now: self.now }));
+        self.command(&Command::DropTrash(DropTrashRequest { until, now: self.now, spares_others: true }));
         self.note_ended_entries();
     }
 
@@ -130,7 +131,8 @@ impl Forest {
     }
 
     fn list_trash(&mut self, dir: Ino) -> Vec<TrashKey> {
-        let mut read = TrashRead { request: ReadTrashRequest::default(), dir, subtree: ROOT_SUBTREE, now: self.now };
+        let mut read =
+            TrashRead { request: ReadTrashRequest::default(), dir, subtree: ROOT_SUBTREE, now: self.now, moved_at: 0 };
         let mut keys = Vec::new();
         loop {
             let page = self.read_trash(&Arc::clone(&self.cluster), &read).unwrap();
@@ -153,7 +155,7 @@ impl Forest {
         let (dir, key) = place.clone().unwrap();
         let uid = (key.removed_at + self.now) as u32 % 3;
         let request = ReadTrashRequest { caller: caller(uid), contents: vec![key], ..Default::default() };
-        let read = TrashRead { request, dir, subtree: ROOT_SUBTREE, now: 0 };
+        let read = TrashRead { request, dir, subtree: ROOT_SUBTREE, now: 0, moved_at: 0 };
         let Some(entry) = self.read_trash(&ClusterMap::default(), &read).unwrap().entries.pop() else {
             return assert!(has_ended, "R99: the trash has lost the content of {removed:?}");
         };
@@ -205,7 +207,13 @@ impl Forest {
         let expected = if way.iter().all(may_pass) { Ok(()) } else { Err(Errno::EACCES) };
         let below = way.iter().map(|kept| kept.place.clone().unwrap().1).collect();
         let request = ReadTrashRequest { caller: caller(uid), below, ..Default::default() };
-        let read = TrashRead { request, dir: way[0].place.as_ref().unwrap().0, subtree: ROOT_SUBTREE, now: self.now };
+        let read = TrashRead {
+            request,
+            dir: way[0].place.as_ref().unwrap().0,
+            subtree: ROOT_SUBTREE,
+            now: self.now,
+            moved_at: 0,
+        };
         let answer = self.read_trash(&Arc::clone(&self.cluster), &read);
         assert_eq!(answer.map(drop).map_err(|error| error.errno), expected, "{:?} for {uid}", last.removed);
     }

@@ -139,13 +139,13 @@ fn r156_after_a_jump_of_the_clock_a_snapshot_ends_only_with_its_successors() {
 }
 
 #[test]
-fn r118_a_locked_schedule_keeps_each_snapshot_until_it_has_made_its_successors() {
+fn r117_a_schedule_keeps_each_snapshot_until_it_has_made_its_successors() {
     let mut map = scheduled();
     change(&mut map, set(Some(SnapshotSchedule { every_seconds: 3600, keep_seconds: 7200 }), "")).unwrap();
     let numbers = [100, 3600].map(|second| add_snapshot(&mut map, second * SECOND, true));
     let expired =
         |map: &ClusterMap| numbers.map(|number| map.has_expired(map.open_snapshot(number).unwrap(), i64::MAX));
-    assert_eq!(expired(&map), [true, true]);
+    assert_eq!(expired(&map), [false, false]);
     change(&mut map, lock(true, &[], true)).unwrap();
     assert_eq!(expired(&map), [false, false]);
     // The schedule goes on after a long pause.

@@ -31,3 +31,22 @@ fn a_change_refuses_a_relative_path_that_means_another_directory() {
         says 'no such file' pando cat $top/missing"#,
     );
 }
+
+#[test]
+fn a_command_that_can_delete_takes_only_the_real_path() {
+    run_script(
+        r#"start_cluster; mkdir src; pando mkdir -p /data/sub /team; echo x | pando put - /data/sub/f; pando ln -s /data /team/link
+        pando snapshot create /data/sub v1; pando trash on /data/sub
+        says() { ! "${@:2}" 2>message && grep -e "$1" message; }
+        for line in "rm -r PATH" "expiry set PATH --age 1s" "expiry rm PATH" "trash on PATH" "trash empty PATH" "snapshot rm PATH v1" \
+          "snapshot rollback PATH v1" "snapshot schedule PATH --every 1s --keep 1s" "clone --keep 1s PATH" "mirror promote PATH" \
+          "run PATH --at src --promote -- rm f"; do
+          for path in . data/sub '' /team/../data/sub; do fails pando ${line%PATH*} "$path" ${line#*PATH}; done
+          says 'whole path' pando ${line/PATH/data/sub}; says symlink pando ${line/PATH//team/link/sub}
+        done
+        says symlink pando expiry set /team/link --age 1s; says symlink pando mirror run /team "pando://$PANDO_MONS/team/link/sub"
+        says 'not in the job' pando run /team --at src -- "$PANDO" mkdir new
+        fails pando rm -r /team/link/; pando rm -r /team/link; fails pando stat /team/link
+        [ "$(pando cat /data/sub/f /data/sub/.snapshots/v1/f | xargs)" = 'x x' ]; [ -z "$(pando --json expiry ls)" ]"#,
+    );
+}

@@ -45,7 +45,7 @@ fn a_removal_that_cannot_end_removes_no_file_and_names_all_causes() {
           says '/top/a/b/team: .*a schedule.*has snapshots.*a quota.*a trash' pando rm -r $dir
           [ "$(pando find /top -type f | wc -l)" = 3 ]
         done
-        pando trash on /top/a/b/team --keep 6M 2>&1 | xargs | grep '6mo.* kept for 6min'
+        says 'ambiguous.*6mo' pando trash on /top/a/b/team --keep 6M
         pando mv /top/a /a; pando subtree split /top/other; pando rm -r /top; [ "$(pando ls /)" = a ]"#,
     );
 }

@@ -67,10 +67,35 @@ fn r99_a_restore_replaces_nothing_and_explains_what_it_refuses() {
 #[ignore = "slow: .ci/soak runs it"]
 fn r100_the_oldest_entries_make_room_and_the_status_says_so() {
     let script = r#"mkdir data; mount -t tmpfs -o size=400M tmpfs data; start_cluster
-        pando trash on /; head -c 24M /dev/urandom >sample
+        pando trash on / --expire-early; head -c 24M /dev/urandom >sample
         for round in $(seq 24); do wait_for pando put sample /$round; pando rm /$round; done
         pando status | grep 'so the trash has dropped'
         says 'is in no trash' pando trash restore /1"#;
+    run_script(&format!("{HELPERS}{script}"));
+}
+
+#[test]
+fn r99_a_moved_directory_brings_no_deleted_file_to_other_users() {
+    let script = r#"start_cluster; pando mkdir -p /a/x/{plain,split} /a/y /b; pando chmod 700 /a; pando trash on /; pando quota set /a/x/split --files 9
+        for dir in x/plain x/split y; do echo secret | pando put - /a/$dir/f; pando rm /a/$dir/f; done
+        pando mv /a/x /b/x; pando mv /a/y /b/y; echo public | pando put - /b/y/later; pando rm -r /b/y
+        for dir in /b /b/x/split; do pando --uid 7 trash ls -r $dir >>shown; done; grep /b/y/later shown; fails grep '/f$' shown
+        [ "$(pando trash ls -r /b | grep -c '/f$')" = 3 ]"#;
+    run_script(script);
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r99_a_trash_keeps_its_entries_in_a_full_cluster_until_it_is_emptied() {
+    let script = r#"mkdir data; mount -t tmpfs -o size=400M tmpfs data; start_cluster
+        mkdir files; touch files/{small,spare-{1..300}}; pando put -r files /t; pando trash on /t; head -c 24M /dev/urandom >sample
+        for round in $(seq 24); do pando put sample /t/$round || break; pando rm /t/$round; done; ((round < 24))
+        is_named() { { pando health || true; } | grep 'the trash of /t .*is filling the disks'; }; wait_for is_named
+        wait_for pando rm /t/small; pando trash ls /t >kept; grep '/t/1$' kept; grep /t/small kept
+        # Another program takes the reserve. The OSD notices that a moment later.
+        fails cp /dev/zero data/other
+        is_refused() { says 'pando trash empty' pando rm /t/spare-$((++spare)); }; spare=0; wait_for is_refused
+        pando trash empty /t; wait_for pando put sample /t/again"#;
     run_script(&format!("{HELPERS}{script}"));
 }
 
@@ -115,7 +140,11 @@ fn r116_a_restore_gives_the_state_before_the_deletion() {
         fill a/t/living; find a/t/living -mindepth 1 ! -name db -delete; sqlite3 a/t/living/db 'create table u(x)'; check living
         # Nobody can tell whether `find` has begun this deletion.
         fill a/t/steps; find a/t/steps -type f -delete; rm -r a/t/steps
-        pando trash restore /t/steps 2>warnings; is_whole a/t/steps; grep 'cannot tell' warnings; grep /t/steps/db warnings"#;
+        pando trash restore /t/steps >out; grep 'may have been deleted earlier' out; grep 'restore /t/steps/db ' out; [ ! -e a/t/steps/db ]
+        eval "$(grep 'all of them' out)"; is_whole a/t/steps
+        # The last deletion in this directory is the commit.
+        mkdir a/t/app; sqlite3 a/t/app/db 'create table t(x); insert into t values (7)'
+        pando trash restore /t/app | grep 'restore /t/app/db-journal'; [ "$(ls a/t/app)" = db ]"#;
     run_script(script);
 }
 

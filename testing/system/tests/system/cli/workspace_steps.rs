@@ -56,6 +56,9 @@ fn r160_a_killed_or_forgotten_workspace_never_shows_the_bare_directory() {
 
         open --expire 1s; pando workspace exec src -- sh -ec 'sleep 3; touch $here/src/late'
         wait_for is_gone $pid; fails touch src/later; says 'has expired' pando workspace close src; [ -z "$(ls src)" ]
+        kept=$(pando clone --list | grep -o '^/ci/base.run-[0-9]*'); pando stat $kept/late; pando rm -r $kept
+        open --expire 2s --in /ci/base/deep; touch src/unsaved
+        stays_open() { pando workspace ls | grep 'stays open.*outside of the base'; }; wait_for stays_open; pando workspace close src
         seq 100000 | pando put - /ci/base/unread; open --max-outage 2 --timeout 2
         pause_cluster; fails cat src/unread; kill -CONT $cluster
         says 'has not answered' pando workspace exec src -- true; says 'has not answered' pando workspace close src --promote"#);

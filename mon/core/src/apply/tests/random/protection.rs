@@ -164,7 +164,7 @@ impl History {
         let Some(parent) = self.directory(child).parent else { return };
         if self.directory(child).trash_seconds > 0 && self.one_in(2) {
             // The entries of a merged trash belong to the next trash above.
-            self.change_trash(SetTrashRequest { subtree: child, keep_seconds: Some(0), empties: false });
+            self.change_trash(SetTrashRequest { subtree: child, keep_seconds: Some(0), ..Default::default() });
         }
         if self.one_in(3) {
             self.remove(self.reference.open_of(child).map(|kept| kept.taken.number).collect());
@@ -179,6 +179,13 @@ impl History {
         let (child_epoch, parent_epoch) = (self.epoch_of(child), self.epoch_of(parent));
         let merge = MergeSubtree { child, child_epoch, parent_epoch, settled: Vec::new(), kept_through };
         if self.expect_twice("merge", is_valid, &Command::MergeSubtree(merge)) {
+            // R99: what its trash has lost by an emptying stays lost.
+            let since = self.directory(child).trash_since.unwrap_or(0);
+            let trashes = self.reference.merged.keys().copied().filter(|id| self.reference.successor(*id) == child);
+            for trash in Vec::from_iter(trashes.chain([child])) {
+                let emptied_at = self.reference.emptied.entry(trash).or_default();
+                *emptied_at = since.max(*emptied_at);
+            }
             self.reference.directories.remove(&child);
             self.reference.merged.insert(child, parent);
             // Chains of merges pass snapshots and entries on.
@@ -429,17 +436,20 @@ impl History {
         let longest = MAX_TRASH_TIME.as_secs();
         let keep_seconds = self.choose([None, Some(0), Some(0), Some(20), Some(longest), Some(longest + 1)]).unwrap();
         let empties = self.one_in(3);
-        self.change_trash(SetTrashRequest { subtree: id, keep_seconds, empties });
+        let expires_early = self.one_in(2);
+        self.change_trash(SetTrashRequest { subtree: id, keep_seconds, empties, expires_early });
     }
 
     fn change_trash(&mut self, set: SetTrashRequest) {
-        let SetTrashRequest { subtree: id, keep_seconds, empties } = set;
-        let before = self.map.trash;
+        let SetTrashRequest { subtree: id, keep_seconds, empties, expires_early } = set;
+        let before = self.map.trash.clone();
         if !self.expect("trash", keep_seconds <= Some(MAX_TRASH_TIME.as_secs()), &Command::SetTrash(set)) {
             return;
         }
         let directory = self.directory(id);
-        let has_new_time = keep_seconds.is_some_and(|seconds| seconds != directory.trash_seconds);
+        let expires_early = if keep_seconds > Some(0) { expires_early } else { directory.trash_expires_early };
+        let has_new_time = keep_seconds.is_some_and(|seconds| seconds != directory.trash_seconds)
+            | (std::mem::replace(&mut directory.trash_expires_early, expires_early) != expires_early);
         directory.trash_seconds = keep_seconds.unwrap_or(directory.trash_seconds);
         let empties = empties && before.is_some();
         if has_new_time || empties {
@@ -459,13 +469,21 @@ impl History {
         // The time is that of an entry, so that the limit itself is tested. A late command with an earlier time follows.
         let times = Vec::from_iter(self.reference.entries.iter().map(|(entry, _)| entry.removed_at));
         let until = self.choose(times).unwrap_or(0) - self.below(2) as i64;
-        let changes = |map: &ClusterMap| map.trash.map_or(0, |trash| trash.changes);
+        let changes = |map: &ClusterMap| map.trash.as_ref().map_or(0, |trash| trash.changes);
         let (epoch, changes_before) = (self.map.epoch, changes(&self.map));
-        self.expect_twice("drop", true, &Command::DropTrash(DropTrashRequest { until, now: self.now }));
+        let spares_others = !self.one_in(3);
+        self.expect_twice("drop", true, &Command::DropTrash(DropTrashRequest { until, now: self.now, spares_others }));
         assert_eq!(changes(&self.map) > changes_before, self.map.epoch > epoch, "R100: a drop starts a pass");
-        self.expect("drop", true, &Command::DropTrash(DropTrashRequest { until: until - 1, now: self.now }));
+        self.expect(
+            "drop",
+            true,
+            &Command::DropTrash(DropTrashRequest { until: until - 1, now: self.now, spares_others }),
+        );
         for (entry, is_dropped) in &mut self.reference.entries {
-            *is_dropped |= entry.removed_at <= until;
+            *is_dropped |= entry.removed_at <= until && !spares_others;
+        }
+        for directory in self.reference.directories.values_mut().filter(|it| it.trash_expires_early && spares_others) {
+            directory.dropped_until = directory.dropped_until.max(until);
         }
     }
 

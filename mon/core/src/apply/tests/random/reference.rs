@@ -22,6 +22,8 @@ pub struct Directory {
     pub reached: ReachedLimits,
     pub is_tracked: bool,
     pub trash_seconds: u64,
+    pub trash_expires_early: bool,
+    pub dropped_until: i64,
     /// The first epoch whose entries are kept, if the directory has had a trash.
     pub trash_since: Option<u64>,
     pub schedule: Option<Schedule>,
@@ -50,6 +52,8 @@ pub struct Reference {
     pub directories: BTreeMap<u64, Directory>,
     /// The parent of each merged subtree at its merge.
     pub merged: BTreeMap<u64, u64>,
+    /// The first epoch whose entries a merged trash still had.
+    pub emptied: BTreeMap<u64, u64>,
     pub max_subtrees: usize,
     pub snapshots: BTreeMap<u32, Kept>,
     pub last_cut: u32,
@@ -105,7 +109,7 @@ impl Reference {
     pub fn has_expired(&self, kept: &Kept, now: i64) -> bool {
         let Snapshot { number, subtree, expires, .. } = kept.taken;
         let successors = self.open_of(subtree).filter(|it| it.taken.expires > 0 && it.taken.number > number).count();
-        let times = self.locked_schedule_of(&kept.taken).map(|schedule| schedule.times);
+        let times = self.schedule(subtree).map(|schedule| schedule.times);
         let needed = times.map_or(0, |times| times.keep_seconds / times.every_seconds);
         self.is_open(kept) && !kept.has_own_lock && (1..=now).contains(&expires) && successors as u64 >= needed
     }
@@ -153,7 +157,11 @@ impl Reference {
 
     pub fn trash_keeps(&self, entry: &Retention, is_dropped: bool, now: i64) -> bool {
         let since = self.line(self.successor(entry.trash)).iter().find_map(|id| self.directories[id].trash_since);
-        !is_dropped && now < entry.expires && entry.map_epoch >= since.unwrap_or(0)
+        let is_early = self.directories.get(&entry.trash).is_some_and(|it| entry.removed_at <= it.dropped_until);
+        !is_dropped
+            && !is_early
+            && now < entry.expires
+            && entry.map_epoch >= since.max(self.emptied.get(&entry.trash).copied()).unwrap_or(0)
     }
 
     fn is_team(&self, id: u64) -> bool {

@@ -42,7 +42,10 @@ pub async fn check_quotas(client: &Client) {
 
 /// Restores the deleted tree. The copy has other inode numbers, and other times of its last change and its birth.
 pub async fn check_trash(client: &Client) {
-    client.restore("/tree/team/deleted", &RestoreOptions::default()).await.unwrap();
+    // These entries name no process.
+    let mut options = RestoreOptions::default();
+    options.takes_uncertain = true;
+    client.restore("/tree/team/deleted", &options).await.unwrap();
     let found = describe_tree(client, "/tree/team/deleted").await.unwrap();
     let fields = ["ino=", "times="];
     assert_eq!(without(&fields, &found), without(&fields, include_str!("../../../data/5e152c7b/deleted.txt")));

@@ -139,6 +139,18 @@ async fn r97_r99_a_user_sees_its_quota_and_restores_its_files_but_changes_neithe
         assert_eq!(errno(ci.restore("/builds/foreign", &options).await), Errno::EACCES);
         assert_eq!(errno(ci.restore("/secret/large", &options).await), Errno::ENOENT);
         assert_eq!(errno(ci.restore("/data/small", &options).await), Errno::EROFS);
+        // R99: a directory brings no deleted files to its new team, also if it is a subtree with its own trash.
+        for (name, keep) in [("plain", None), ("with-trash", day)] {
+            let [old, new] = ["secret", "builds"].map(|team| format!("/{team}/{name}"));
+            admin.create_dir(&old).await.unwrap();
+            admin.set_trash(&old, keep).await.unwrap();
+            admin.write(format!("{old}/token"), "x").await.unwrap();
+            admin.remove_file(format!("{old}/token")).await.unwrap();
+            admin.rename(&old, &new).await.unwrap();
+            assert_eq!(ci.list_trash(&new, true).await.unwrap(), []);
+            assert_eq!(errno(ci.restore(format!("{new}/token"), &options).await), Errno::ENOENT);
+            assert_eq!(admin.restore(format!("{new}/token"), &options).await.unwrap().files, 1);
+        }
         ci.restore("/builds/large", &options).await.unwrap();
         assert!(ci.read("/builds/large").await.unwrap() == LARGE[..]);
     })
