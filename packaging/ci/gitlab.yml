@@ -35,13 +35,24 @@ workflow:
         pando workspace open --job "$CI_JOB_ID" --best-effort "$PANDO_CI_BASES/branches" --branch="$CI_COMMIT_REF_NAME" \
           --fallback "$PANDO_CI_BASES/main" --at "$PANDO_CI_PATH"
       fi
+    # The close finds the processes of the script by this variable.
+    - export PANDO_STEP_OF="${PANDO_STEP_OF:-}:$PANDO_CI_PATH"
     - cd "$PANDO_CI_PATH"
     - git init -q
+    - rm -f .git/index.lock
     # Without a ref, each job would fetch all history. Maintenance in the background would prevent the promotion.
-    - git -c gc.autoDetach=false -c maintenance.autoDetach=false fetch -q -- "$CI_REPOSITORY_URL" "+$CI_COMMIT_SHA:refs/ci/last"
+    - |
+      git -c gc.autoDetach=false -c maintenance.autoDetach=false fetch -q --prune --no-recurse-submodules -- "$CI_REPOSITORY_URL" \
+        "+$CI_COMMIT_SHA:refs/ci/last" '+refs/tags/*:refs/tags/*'
     # The index records each file's owner. If that differs on this runner, the checkout would rewrite all files.
-    - git update-index -q --refresh
+    - git update-index -q --unmerged --refresh
     - git checkout -qf "$CI_COMMIT_SHA"
+    # Without -x, ignored files stay.
+    - git clean -ffdq
+    # No job may build the submodule of another commit.
+    - |
+      # shellcheck disable=SC2016
+      git submodule -q foreach '[ "$sha1" = "$(git rev-parse HEAD)" ] || git -C "$toplevel" submodule -q deinit -f "$sm_path"'
   after_script:
     # A failed command ends the script, so a failed promotion must not count as one.
     - |

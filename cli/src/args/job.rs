@@ -96,7 +96,7 @@ pub struct CloseArgs {
     /// Keep the tree in the cluster this long, unless it is promoted. Default unit: hours.
     #[arg(long, value_name = "TIME", value_parser = duration::within(HOUR, SECOND..=MAX_TIME))]
     pub keep: Option<Duration>,
-    /// Discard the workspace even if it is in use or broken, and succeed if there is none.
+    /// Discard the workspace even if it is in use or broken, stop what `exec` has started, and succeed if there is none.
     #[arg(short, long, conflicts_with_all = ["promote", "keep"])]
     pub force: bool,
     /// Fail, and leave the workspace alone, unless it was opened with this --job.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use pando_fuse::supervisor::control;
 use pando_fuse::{Link, MountEntry, MountPoint};
 use pando_job::Finish;
-use pando_launcher::{LEFTOVERS_CURE, Users, git_settings, list_ahead};
+use pando_launcher::{LEFTOVERS_CURE, STEP_VARIABLE, Users, git_settings, list_ahead, mark_of_step};
 
 use self::messages::{Answer, Close, Request, Status};
 use super::job::{BASE_VARIABLE, OWN_FAILURE, Printer, mount_point};
@@ -112,13 +112,14 @@ async fn open(session: &Session, args: &OpenArgs) -> Result<(), Failure> {
             return Err(Failure::Local(format!("{}: {text}", text_of(&entry.point))));
         }
         // A runner may kill all processes of a job that has not closed its workspace.
+        Users::stop_steps(&entry.device, &[&entry.point]);
         MountPoint::new(entry.point.clone()).detach().await.map_err(|error| not_unmounted(&entry.point, &error))?;
     }
     let at = mount_point(session, &args.tree)?;
     let local = |error| Failure::local("pando workspace", &error);
     let mut line = std::env::args_os();
     let mut command = Command::new(pando_rpc::procfs::path("self", "exe"));
-    command.arg0(line.next().unwrap_or_default()).args(line).env(DAEMON_VARIABLE, "1");
+    command.arg0(line.next().unwrap_or_default()).args(line).env(DAEMON_VARIABLE, "1").env_remove(STEP_VARIABLE);
     // The daemon prints its own errors, and lets go of the standard error when it has mounted.
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().map_err(local)?;
     let mut answer = String::new();
@@ -150,6 +151,7 @@ async fn exec(at: &Path, words: &[OsString]) -> Result<(), Failure> {
     }
     let mut command = Command::new(&words[0]);
     command.args(&words[1..]).env("PWD", &entry.point).env(BASE_VARIABLE, &status.base);
+    command.env(STEP_VARIABLE, mark_of_step(&entry.point));
     command.envs(git_settings().into_iter().filter_map(|(name, value)| Some((name, value?))));
     let error = command.exec();
     let code = if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 };
@@ -159,8 +161,9 @@ async fn exec(at: &Path, words: &[OsString]) -> Result<(), Failure> {
 
 /// Refuses to close a workspace that programs use, and makes the kernel write the pages of their mappings. Returns true if
 /// the callers of this command would keep it from an ordinary unmount.
-fn check_unused(entry: &MountEntry, args: &CloseArgs) -> Result<bool, Failure> {
-    let users = Users::after_wait(&entry.device, args.promote, args.stop_leftovers);
+fn check_unused(entry: &MountEntry, paths: &[&Path], args: &CloseArgs) -> Result<bool, Failure> {
+    let steps_of = if args.promote { paths } else { &[] };
+    let users = Users::after_wait(&entry.device, steps_of, args.promote, args.stop_leftovers);
     if let Some(names) = users.names() {
         let cure = match args.promote && !args.stop_leftovers {
             _ if users.has_mounts() => "stop the container or remove the mount, or discard the workspace with --force",
@@ -182,11 +185,15 @@ async fn close(session: &Session, args: &CloseArgs) -> Result<(), Failure> {
     }
     std::env::set_current_dir("/").map_err(|error| Failure::local("/", &error))?;
     let point = MountPoint::new(entry.point.clone());
+    // A recipe marks its steps with the path that its user has written.
+    let paths = [entry.point.as_path(), at];
+    let paths = &paths[..if at.is_absolute() { 2 } else { 1 }];
     let detach = async || point.detach().await.map_err(|error| not_unmounted(at, &error));
     let (link, status) = match connect(&entry).await {
         Ok(Some(connected)) => connected,
         Err(failure) if !args.force || !is_own(&entry) => return Err(failure),
         _ => {
+            Users::stop_steps(&entry.device, paths);
             detach().await?;
             return if args.force { Ok(()) } else { Err(died(at, "it is unmounted now, so start the job again")) };
         }
@@ -199,13 +206,14 @@ async fn close(session: &Session, args: &CloseArgs) -> Result<(), Failure> {
         is_json: session.json,
         skipped: None,
     };
-    let detaches = match if args.force { Ok(true) } else { check_unused(&entry, args) } {
+    let detaches = match if args.force { Ok(true) } else { check_unused(&entry, paths, args) } {
         Err(failure) if status.is_best_effort && finish.needs_clone() => {
             finish.give_up(failure.line().unwrap_or_default(), &Printer);
             true
         }
         checked => checked?,
     };
+    Users::stop_steps(&entry.device, paths);
     let request = Request::Close(Close { finish, is_forced: args.force, detaches });
     let asking = async {
         link.send(&request, &[io::stderr().as_fd()]).await?;

@@ -31,4 +31,4 @@ pub use processes::{JobProcesses, MountNamespace};
 pub use program::{Ending, Program, Variables};
 pub use server::Server;
 pub use signals::Signals;
-pub use users::Users;
+pub use users::{STEP_VARIABLE, Users, mark_of_step};

@@ -2,6 +2,8 @@
 //! container has.
 
 use std::collections::BTreeSet;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -15,10 +17,32 @@ use crate::processes::Process;
 /// The looks after SIGKILL, while the processes exit.
 const LOOKS_AFTER_KILL: u32 = 20;
 
+/// Lists the paths of the workspaces whose step has started a process, like `PATH`. It is the same for each job, so it voids no
+/// build cache.
+pub const STEP_VARIABLE: &str = "PANDO_STEP_OF";
+
+/// Returns the value of [`STEP_VARIABLE`] for a step of the workspace at a path.
+pub fn mark_of_step(point: &Path) -> OsString {
+    let mut mark = std::env::var_os(STEP_VARIABLE).unwrap_or_default();
+    mark.extend([OsStr::new(":"), point.as_os_str()]);
+    mark
+}
+
+/// Returns true if a step of the workspace with one of these paths has started a process.
+fn is_of_step(process: u32, paths: &[&Path]) -> bool {
+    let environment = std::fs::read(procfs::path(process, "environ")).unwrap_or_default();
+    let mut variables = environment.split(|byte| *byte == 0);
+    let mark = variables.find_map(|it| it.strip_prefix(STEP_VARIABLE.as_bytes())?.strip_prefix(b"="));
+    // A path may contain colons.
+    let mark = [mark.unwrap_or_default(), b":"].concat();
+    let items = paths.iter().map(|path| [b":", path.as_os_str().as_bytes(), b":"].concat());
+    items.into_iter().any(|item| mark.windows(item.len()).any(|part| part == item))
+}
+
 /// The users of a file system.
 #[derive(Default)]
 pub struct Users {
-    /// The processes with a file or a directory there. Only root sees those of other users.
+    /// The processes with a file or a directory there, and those of the steps that were asked for. Only root sees those of other users.
     holders: Vec<Process>,
     /// For each further mount of it, its place and a process that sees it. Every user sees these.
     mounts: Vec<(PathBuf, Process)>,
@@ -29,8 +53,9 @@ pub struct Users {
 }
 
 impl Users {
-    /// Finds the users of the file system with this device number, such as `0:44`.
-    pub fn of(device: &str) -> Self {
+    /// Finds the users of the file system with this device number, such as `0:44`. That includes the processes which the
+    /// steps of a workspace at `steps_of` have started, because they can come back by its path.
+    pub fn of(device: &str, steps_of: &[&Path]) -> Self {
         let parent = |id: &u32| Status::of(id)?.number("PPid");
         let callers = Vec::from_iter(std::iter::successors(procfs::own_number().ok(), parent));
         let mut users = Self { callers, ..Self::default() };
@@ -38,12 +63,14 @@ impl Users {
         let mut points = BTreeSet::new();
         for id in procfs::processes() {
             let held = held_by(id, device);
+            let table = MountInfo::seen_by(id).unwrap_or_default();
+            let sees_it = table.iter().any(|mount| mount.device == device);
             if users.callers.contains(&id) && held.iter().all(|kind| *kind == FileType::Directory) {
                 users.has_callers |= !held.is_empty();
-            } else if !held.is_empty() {
+            } else if !held.is_empty() || sees_it && is_of_step(id, steps_of) {
                 users.holders.extend(Process::open(id));
             }
-            for point in further_mounts(&own_table, &MountInfo::seen_by(id).unwrap_or_default(), device) {
+            for point in further_mounts(&own_table, &table, device) {
                 if !points.contains(&point)
                     && let Some(process) = Process::open(id)
                 {
@@ -56,12 +83,27 @@ impl Users {
     }
 
     /// Waits for the users to go, and returns those that stay. A promotion waits longer, unless it `stops` them.
-    pub fn after_wait(device: &str, promotes: bool, stops: bool) -> Self {
+    pub fn after_wait(device: &str, steps_of: &[&Path], promotes: bool, stops: bool) -> Self {
+        Self::wait_for(|| Self::of(device, steps_of), promotes, stops)
+    }
+
+    /// Stops the processes which the steps of a workspace have started, so that they cannot write into the next one.
+    pub fn stop_steps(device: &str, steps_of: &[&Path]) {
+        let look = || {
+            let mut users = Self::of(device, steps_of);
+            users.mounts.clear();
+            users.holders.retain(|process| !users.callers.contains(&process.id) && is_of_step(process.id, steps_of));
+            users
+        };
+        Self::wait_for(look, false, true);
+    }
+
+    fn wait_for(look: impl Fn() -> Self, promotes: bool, stops: bool) -> Self {
         let began = Instant::now();
         let mut leftovers = Leftovers::default();
         let mut looks_left = LOOKS_AFTER_KILL;
         loop {
-            let users = Self::of(device);
+            let users = look();
             match leftovers.next_step(began.elapsed(), promotes && !stops) {
                 _ if users.names().is_none() || looks_left == 0 => return users,
                 Step::Wait => {}

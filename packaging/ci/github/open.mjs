@@ -1,10 +1,11 @@
 // Main step of the action, which opens the workspace.
 import { randomUUID } from "node:crypto";
-import { appendFileSync, existsSync, mkdirSync } from "node:fs";
+import { appendFileSync, existsSync, mkdirSync, rmSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { readInput, runProgram, runStep } from "./runner.mjs";
 
-const { GITHUB_HEAD_REF, GITHUB_REF = "", GITHUB_STATE = "", GITHUB_WORKSPACE = "" } = process.env;
+const { GITHUB_ENV = "", GITHUB_HEAD_REF, GITHUB_REF = "", GITHUB_STATE = "", GITHUB_WORKSPACE = "" } = process.env;
+const { PANDO_STEP_OF = "" } = process.env;
 
 /**
  * Returns the arguments of `pando workspace open` that choose the base.
@@ -32,7 +33,11 @@ runStep(() => {
   const job = randomUUID();
   appendFileSync(GITHUB_STATE, `tree=${tree}\njob=${job}\n`);
   runProgram("pando", "workspace", "open", `--job=${job}`, "--best-effort", ...chooseBase(bases), `--at=${tree}`);
+  // The close finds the processes of later steps by this variable.
+  appendFileSync(GITHUB_ENV, `PANDO_STEP_OF=${PANDO_STEP_OF}:${tree}\n`);
 
+  if (!existsSync(join(tree, ".git"))) return;
+  rmSync(join(tree, ".git/index.lock"), { force: true });
   // The index records each file's owner. If that differs on this runner, a checkout would rewrite all files.
-  if (existsSync(join(tree, ".git"))) runProgram("git", "-C", tree, "update-index", "-q", "--refresh");
+  runProgram("git", "-C", tree, "update-index", "-q", "--unmerged", "--refresh");
 });

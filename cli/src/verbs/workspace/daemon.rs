@@ -162,7 +162,7 @@ impl<'a> Daemon<'a> {
         let is_due = self.used_at.elapsed() >= self.expire;
         // A step may only read what the kernel has cached.
         if std::mem::replace(&mut self.work, work) != work
-            || is_due && pando_launcher::Users::of(&self.device).names().is_some()
+            || is_due && pando_launcher::Users::of(&self.device, &[]).names().is_some()
         {
             self.used_at = Instant::now();
         }

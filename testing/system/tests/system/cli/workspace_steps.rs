@@ -94,6 +94,21 @@ fn r160_only_its_user_and_root_can_enter_the_workspace_of_a_user() {
 }
 
 #[test]
+fn r160_no_process_of_a_step_outlives_its_workspace_or_is_overlooked_by_a_promotion() {
+    run(r#"start_cluster; make_base
+        linger() {
+          pid=$(pando --json workspace open /ci/base --at src | jq .pid)
+          left=$(pando workspace exec src -- sh -c 'cd /; setsid sleep 600 >/dev/null 2>&1 & echo $!')
+        }
+        for flags in '' --force '--promote --stop-leftovers'; do linger; pando workspace close src $flags; is_gone $left; done
+        linger; kill -9 $pid; wait_for is_gone $pid; pando workspace open /ci/base --at src; is_gone $left; pando workspace close src
+
+        pando workspace open /ci/base --at src
+        pando workspace exec src -- sh -c 'cd /; (echo half >$0; sleep 3; echo whole >$0) >/dev/null 2>&1 &' $here/src/file
+        pando workspace close src --promote; [ "$(pando cat /ci/base/file)" = whole ]"#);
+}
+
+#[test]
 fn r160_a_job_closes_no_workspace_that_has_replaced_its_own() {
     run(r#"start_cluster; make_base
         pando workspace open /ci/base --at src --job 1; pando workspace close --force src
