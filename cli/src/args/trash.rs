@@ -15,9 +15,9 @@ pub enum TrashCommand {
     On {
         /// The directory.
         dir: PathBuf,
-        /// How long to keep deleted files, such as `12h` or `7d`. Default unit: days.
-        #[arg(long, value_name = "TIME", default_value = "1d", value_parser = duration::within(DAY, SECOND..=MAX_TRASH_TIME))]
-        keep: Duration,
+        /// How long to keep deleted files, such as `12h` or `7d`. Default unit: days [default: as before, or 1d].
+        #[arg(long, value_name = "TIME", value_parser = duration::within(DAY, SECOND..=MAX_TRASH_TIME))]
+        keep: Option<Duration>,
         /// Let the oldest entries expire early when space is low, and keep no deletion in a full cluster.
         #[arg(long)]
         expire_early: bool,

@@ -45,13 +45,22 @@ fn time_kept(keep: Duration, expires_early: bool) -> String {
     duration::show(keep) + if expires_early { ", or until space is low" } else { "" }
 }
 
+/// Returns the time for which the own trash of a directory keeps its entries.
+async fn own_period(client: &Client, dir: &Path) -> Result<Option<Duration>, Failure> {
+    let ino = client.metadata(dir).await?.ino();
+    let map = client.map();
+    let trash = map.subtrees.values().find(|subtree| subtree.root.0 == ino && subtree.trash_seconds > 0);
+    Ok(trash.map(|trash| Duration::from_secs(trash.trash_seconds)))
+}
+
 async fn on(
     session: &Session,
     client: &Client,
     dir: &Path,
-    keep: Duration,
+    keep: Option<Duration>,
     expires_early: bool,
 ) -> Result<(), Failure> {
+    let keep = keep.or(own_period(client, dir).await?).unwrap_or(duration::DAY);
     pando_client::internal::set_trash(client, dir, Some(keep), expires_early).await?;
     match session.json {
         true => print_json(dir, keep, expires_early),
@@ -62,8 +71,7 @@ async fn on(
 }
 
 async fn off(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
-    let ino = client.metadata(dir).await?.ino();
-    if !client.map().subtrees.values().any(|subtree| subtree.root.0 == ino && subtree.trash_seconds > 0) {
+    if own_period(client, dir).await?.is_none() {
         let error = Error::new(Reason::UnknownId, "has no trash of its own: `pando trash ls` lists the directories");
         return Err(Failure::from(error).at(dir));
     }

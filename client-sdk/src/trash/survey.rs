@@ -67,7 +67,12 @@ impl<'a> Survey<'a> {
         }
         // The plan has to know the deepest living directory on the path, because a restore would use that.
         for depth in (0..=names.len()).rev() {
-            let Some(living) = Place::living(client, &names[..depth]).await? else { continue };
+            let living = match Place::living(client, &names[..depth]).await {
+                // A symlink has taken the deleted name.
+                Err(error) if error.errno() == Errno::ELOOP && !request.removals.is_empty() => continue,
+                living => living?,
+            };
+            let Some(living) = living else { continue };
             let top = self.add(&living);
             if depth == names.len() && options.ino.is_none() {
                 request.living = Some(top);

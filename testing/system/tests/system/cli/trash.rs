@@ -176,3 +176,13 @@ fn r118_locks_hold_until_an_unlock_and_are_imported() {
         pando snapshot unlock /d kept; pando snapshot rm /d kept; says 'is locked' pando snapshot schedule /d --off"#,
     );
 }
+
+#[test]
+fn r99_a_trash_keeps_its_period_and_restores_a_file_that_a_symlink_has_replaced() {
+    run_script(
+        r#"start_cluster; pando mkdir /k; pando trash on /k | grep 'for 1d'
+        pando trash on /k --keep 30d; pando trash on /k --expire-early | grep 'for 30d'
+        echo old | pando put - /k/f; pando rm /k/f; pando ln -s . /k/f
+        fails pando trash restore /k/f; pando trash restore /k/f --to /k/old; [ "$(pando cat /k/old)" = old ]"#,
+    );
+}
