@@ -74,6 +74,8 @@ pub struct Model {
     pub ended: BTreeMap<Id, Rc<Node>>,
     /// The directory of the name that each node has lost last.
     pub last_directories: BTreeMap<Id, Id>,
+    /// The time at which each node has got its last name, or another tree.
+    pub placed_at: BTreeMap<Id, i64>,
     /// The top directory, if this is a snapshot. No path leaves it.
     pub top: Option<Id>,
     next: Id,
@@ -132,6 +134,7 @@ impl Model {
             removed: Vec::new(),
             ended: BTreeMap::new(),
             last_directories: BTreeMap::new(),
+            placed_at: BTreeMap::new(),
             top: None,
             next: 2,
             writes: 0,

@@ -199,12 +199,19 @@ impl Forest {
             return;
         }
         let uid = self.now as u32 % 3;
-        let may_pass = |kept: &&Kept| {
+        let mut moved_at = 0;
+        let expected = way.iter().try_for_each(|kept| {
             let id = kept.removed.id;
             let model = self.last_state(id);
-            model.node(id).uid == uid || model.may(uid, id, if id == last.removed.id { 5 } else { 1 })
-        };
-        let expected = if way.iter().all(may_pass) { Ok(()) } else { Err(Errno::EACCES) };
+            let is_owner = model.node(id).uid == uid;
+            // The directories above may have protected it until their rename.
+            if uid != 0 && !is_owner && kept.retention.removed_at <= moved_at {
+                return Err(Errno::ENOENT);
+            }
+            moved_at = moved_at.max(self.model.placed_at.get(&id).copied().unwrap_or(0));
+            let may_pass = is_owner || model.may(uid, id, if id == last.removed.id { 5 } else { 1 });
+            may_pass.ok_or(Errno::EACCES)
+        });
         let below = way.iter().map(|kept| kept.place.clone().unwrap().1).collect();
         let request = ReadTrashRequest { caller: caller(uid), below, ..Default::default() };
         let read = TrashRead {

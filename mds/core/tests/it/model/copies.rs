@@ -73,6 +73,7 @@ impl Model {
         old.names.values().for_each(|entry| self.edit(*entry).parent = remains);
         self.copy(snapshot, source, (old.parent, dir), uid, false);
         self.edit(dir).ctime = now;
+        self.placed_at.extend([(dir, now), (remains, now)]);
         self.nodes.insert(remains, Node { parent: dir, ..old });
         Ok(remains)
     }

@@ -295,6 +295,7 @@ impl Model {
     }
 
     fn put_name(&mut self, now: i64, dir: Id, name: String, id: Id) {
+        self.placed_at.insert(id, now);
         let is_dir = self.is_dir(id);
         let parent = self.edit(dir);
         parent.names.insert(name, id);
