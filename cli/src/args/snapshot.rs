@@ -166,5 +166,8 @@ pub enum ConfigCommand {
     Import {
         /// The file, or `-` for standard input.
         file: PathBuf,
+        /// Do not ask before a rule deletes files.
+        #[arg(short, long)]
+        yes: bool,
     },
 }

@@ -12,7 +12,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pando_client::internal::{expiry, set_trash};
+use pando_client::internal::set_trash;
 use pando_client::{Client, QuotaChange, SnapshotSchedule};
 use pando_cluster_map::settings;
 use pando_proto::access::Role;
@@ -36,7 +36,7 @@ pub async fn run(session: &Session, command: ConfigCommand) -> Result<(), Failur
         ConfigCommand::Export => {
             session.with_client(async |_, client, ()| output::line(export(session, client).await?), ()).await
         }
-        ConfigCommand::Import { file } => session.with_client(import, read(&file)?).await,
+        ConfigCommand::Import { file, yes } => session.with_client(import, (read(&file)?, yes)).await,
     }
 }
 
@@ -110,7 +110,7 @@ fn read(file: &Path) -> Result<Config, Failure> {
 }
 
 /// Applies all parts. An error in one does not stop the others.
-async fn import(session: &Session, client: &Client, config: Config) -> Result<(), Failure> {
+async fn import(session: &Session, client: &Client, (config, yes): (Config, bool)) -> Result<(), Failure> {
     for directory in &config.directories {
         mount_paths::check_plain(&directory.path.to_path())?;
     }
@@ -169,7 +169,7 @@ async fn import(session: &Session, client: &Client, config: Config) -> Result<()
         let request = RevokeRequest { serial: serial.clone(), ..Default::default() };
         failures.note(admin.revoke(request).await.map(drop).map_err(Failure::from))?;
     }
-    import_rules(client, &config.directories, failed_dirs, &mut failures).await?;
+    import_rules(session, client, &config.directories, yes, failed_dirs, &mut failures).await?;
     failures.finish()?;
     let [settings, users, directories] = [config.settings.len(), config.users.len(), config.directories.len()];
     output::line(match session.json {
@@ -180,8 +180,10 @@ async fn import(session: &Session, client: &Client, config: Config) -> Result<()
 
 /// Sets the expiry rules from the deepest one up, because a rule deletes at once in each directory below that has none yet.
 async fn import_rules(
+    session: &Session,
     client: &Client,
     directories: &[Directory],
+    yes: bool,
     mut failed_dirs: Vec<PathBuf>,
     failures: &mut Failures,
 ) -> Result<(), Failure> {
@@ -194,9 +196,9 @@ async fn import_rules(
                 text_of(&path),
                 text_of(failed)
             ))),
-            None => expiry::change(&client.refusing_symlinks()?, &path, rule.to_request()).await.map_err(Failure::from),
+            None => super::expiry::import(session, &client.refusing_symlinks()?, &path, rule.to_request(), yes).await,
         };
-        failures.note(outcome.map(drop).inspect_err(|_| failed_dirs.push(path)))?;
+        failures.note(outcome.inspect_err(|_| failed_dirs.push(path)))?;
     }
     Ok(())
 }

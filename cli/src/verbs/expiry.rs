@@ -137,7 +137,38 @@ fn confirm(session: &Session, dir: &Path, due: &Preview, is_agreed: bool) -> Res
     if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
         return Ok(());
     }
-    Err(Failure::Local("nothing was changed: answer `y`, or pass --yes".to_owned()))
+    Err(Failure::Local(format!("{}: the rule is as before: answer `y`, or pass --yes", text_of(dir))))
+}
+
+/// Returns the files that a change would delete at once.
+async fn due_after(
+    client: &Client,
+    state: &GetExpiryResponse,
+    request: SetExpiryRequest,
+    consent: Consent,
+) -> Result<Preview, Failure> {
+    let wanted = expiry::planned(client, state, request)?;
+    match expiry::preview(client, state, wanted.as_ref()).await {
+        // A damaged directory must not keep anybody from relaxing a rule.
+        Err(error) if consent.yes && !consent.dry_run && !error.is_retryable() => {
+            eprintln!("pando: warning: cannot list the files that are due: {}", shown(error.to_string().as_bytes()));
+            Ok(Preview::default())
+        }
+        due => Ok(due?),
+    }
+}
+
+/// Sets the rule of an exported configuration.
+pub async fn import(
+    session: &Session,
+    client: &Client,
+    dir: &Path,
+    request: SetExpiryRequest,
+    yes: bool,
+) -> Result<(), Failure> {
+    let state = expiry::read(client, dir).await?;
+    confirm(session, dir, &due_after(client, &state, request.clone(), Consent { dry_run: false, yes }).await?, yes)?;
+    Ok(expiry::change(client, dir, request).await.map(drop)?)
 }
 
 async fn change(
@@ -147,15 +178,7 @@ async fn change(
     limits: ExpiryLimits,
     consent: Consent,
 ) -> Result<(), Failure> {
-    let wanted = expiry::planned(client, state, request_of(limits))?;
-    let due = match expiry::preview(client, state, wanted.as_ref()).await {
-        // A damaged directory must not keep anybody from relaxing a rule.
-        Err(error) if consent.yes && !consent.dry_run && !error.is_retryable() => {
-            eprintln!("pando: warning: cannot list the files that are due: {}", shown(error.to_string().as_bytes()));
-            Preview::default()
-        }
-        due => due?,
-    };
+    let due = due_after(client, state, request_of(limits), consent).await?;
     if consent.dry_run {
         return print_preview(session, dir, state, &due);
     }

@@ -46,6 +46,11 @@ impl Cache {
             await_briefly(self.clone().register_open_files(running.subtree, open)).await;
             let programs = self.lock().unregistered_programs_in(&running.held);
             await_briefly(self.clone().register_programs(running.subtree, programs)).await;
+        } else {
+            let open = self.lock().files_to_show(&running);
+            if !open.is_empty() {
+                await_briefly(self.clone().register_open_files(running.subtree, open)).await;
+            }
         }
         self.update(|state| state.finish_recall(&running));
     }

@@ -16,6 +16,8 @@ use super::{Candidate, MAX_LAG_NANOS};
 pub const MAX_LISTED_FILES: usize = 1 << 14;
 /// A larger tree loses one part in so many of its limit too, so that its walks stay rare.
 pub(super) const MARGIN_DIVISOR: u64 = 20;
+/// An open file may still grow beyond the limit for so long after its last change. It pushes no file out meanwhile.
+const GROWING_NANOS: i64 = 600_000_000_000;
 /// The bins of the histogram. Its standard error is 0.8 % of the limit at most, which is a sixth of the margin.
 const BINS: u64 = 1 << 14;
 
@@ -90,8 +92,12 @@ impl Tally {
     pub fn add(&mut self, file: Candidate) {
         // Nothing can remember the inodes of a large tree, so each name counts with its part.
         let bytes = file.size.div_ceil(file.nlink.max(1).into());
-        if self.recent.contains(&file.arrived_at) {
+        let may_grow = file.is_open && (0..GROWING_NANOS).contains(&self.recent.start.saturating_sub(file.arrived_at));
+        if may_grow || self.recent.contains(&file.arrived_at) {
             self.recent_bytes = self.recent_bytes.saturating_add(bytes);
+            if file.is_open {
+                return;
+            }
         } else {
             self.earlier_bytes = self.earlier_bytes.saturating_add(bytes);
             self.histogram.add(&file, bytes);
@@ -152,6 +158,17 @@ mod tests {
             let mut tally = Tally::new(21, NOW);
             [file(1, 1, 10), file(2, 2, 10), file(3, NOW, 10)].into_iter().for_each(|file| tally.add(file));
             assert!(matches!(tally.surplus(is_unchanged), Surplus::Files(files) if files.len() == expected));
+        }
+    }
+
+    #[test]
+    fn r164_an_open_file_pushes_none_out_while_it_may_grow() {
+        for (arrived_at, expected) in [(NOW, 0), (NOW - GROWING_NANOS / 2, 0), (2, 1)] {
+            let mut tally = Tally::new(21, NOW);
+            tally.add(file(1, 1, 10));
+            tally.add(Candidate { is_open: true, ..file(2, arrived_at, 20) });
+            assert!(tally.may_exceed());
+            assert!(matches!(tally.surplus(true), Surplus::Files(files) if files.len() == expected));
         }
     }
 

@@ -57,6 +57,7 @@ pub struct Candidate {
     pub(super) ino: u64,
     pub(super) version: u64,
     pub(super) nlink: u32,
+    pub(super) is_open: bool,
     pub(super) changed_at: i64,
     pub(super) path_time: i64,
     pub(super) base: Base,
@@ -196,7 +197,8 @@ impl Walk {
         let changed_at = attr.changed_at();
         let arrived_at = changed_at.max(path_time);
         let due_at = age.map(|age| arrived_at.saturating_add(age.as_nanos() as i64).saturating_add(MAX_LAG_NANOS));
-        Some(Candidate { path, size, arrived_at, due_at, ino, version, nlink, changed_at, path_time, base: dir.base })
+        let (is_open, base) = (entry.is_open, dir.base);
+        Some(Candidate { path, size, arrived_at, due_at, ino, version, nlink, is_open, changed_at, path_time, base })
     }
 }
 

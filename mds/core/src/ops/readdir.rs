@@ -138,6 +138,7 @@ fn entry_with_attr(
         body,
         content,
         details,
+        is_open: tree.is_open(dentry.ino, &inode),
         is_protected: who.check_delete(dir_inode, &inode).is_err(),
         ..entry_without_attr(name, dentry)
     })

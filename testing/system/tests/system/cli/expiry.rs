@@ -78,3 +78,27 @@ fn r164_an_import_sets_the_deepest_rule_first_and_none_above_a_failure() {
         echo '{{"format": 1, "directories": ['"$(rule . 1)]}}" >config; says 'whole path' pando config import config"#
     ));
 }
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r164_a_file_that_grows_slowly_beyond_the_size_pushes_no_other_one_out() {
+    let script = r#"
+        start_mount m; mkdir m/small m/large
+        grow() {
+          for name in 1 2 3 4 5; do head -c $2 /dev/zero >m/$1/$name; done; pando expiry set /$1 --size $((10 * $2))B
+          for _ in $(seq 14); do head -c $2 /dev/zero; sleep 0.6; done >m/$1/big
+          wait_for fails pando stat /$1/big; [ "$(pando ls /$1 | xargs)" = '1 2 3 4 5' ]
+        }
+        grow small 1000 & other=$!; grow large 1000000; wait $other"#;
+    run_script(&format!("{HELPERS}{script}"));
+}
+
+#[test]
+fn r164_an_import_lists_what_its_rule_deletes_and_asks_on_a_terminal() {
+    let script = r#"
+        pando mkdir /c; pando expiry set /c --size 1K; pando config export >exported
+        pando expiry set /c --size 1G; put 2000 /c/precious
+        echo n | fails script -qec "$PANDO config import exported" shown; grep /c/precious shown; pando --json expiry ls | grep $((1 << 30))
+        pando config import exported | grep /c/precious; wait_for fails pando stat /c/precious"#;
+    run_script(&format!("{HELPERS}{script}"));
+}
