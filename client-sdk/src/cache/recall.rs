@@ -9,6 +9,7 @@ use pando_proto::{Ino, SubtreeId};
 use super::handle::Cache;
 use super::leases::TURN_IDLE_TIME;
 use super::running_recall::RunningRecall;
+use super::state::files_to_show;
 use super::types::NoSpace;
 
 /// Longest time that the end of a lease waits for a registration. A longer wait would endanger the log (R40).
@@ -47,7 +48,7 @@ impl Cache {
             let programs = self.lock().unregistered_programs_in(&running.held);
             await_briefly(self.clone().register_programs(running.subtree, programs)).await;
         } else {
-            let open = self.lock().files_to_show(&running);
+            let open = files_to_show(&self.lock(), &running);
             if !open.is_empty() {
                 await_briefly(self.clone().register_open_files(running.subtree, open)).await;
             }

@@ -50,6 +50,7 @@ use self::files::OpenInode;
 use self::give_back::GiveBackTimes;
 pub(super) use self::operations::{LocalResult, RequestKind, attr_of, is_allowed_while_full};
 pub(super) use self::progress::Progress;
+pub(super) use self::recall::files_to_show;
 pub(super) use self::streams::AcquireError;
 use super::buffers::WriteBuffers;
 use super::effects::Effect;

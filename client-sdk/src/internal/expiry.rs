@@ -110,7 +110,7 @@ async fn files_handed_over(
 
 /// Makes the listings of the cluster's job, as the user of the rule.
 async fn run_pass(client: &Client, rule: &Expiry, top: (SubtreeId, Ino), spared: &[u64], now: i64) -> Result<Preview> {
-    let mut pass = Pass::new(&client.map(), Arc::new(rule.clone()), top, spared, now);
+    let mut pass = Pass::new(&client.map(), Arc::new(rule.clone()), top, spared, now).into_dry_run();
     let mut files = Vec::new();
     let mut add = |found: Found| files.extend(found.into_iter().filter_map(|(file, cause)| Some((file, cause?))));
     let list = |(subtree, op)| async move {

@@ -96,20 +96,7 @@ impl CacheState {
         for dir in &running.held {
             self.leases.end_reads_at(*dir, Duration::ZERO);
         }
-        self.unregistered_files_in(&running.held)
-    }
-
-    /// Returns the open files that need handles at a downgrade. The reader may be a rule with a size, which must not count a file
-    /// that still grows (R164).
-    pub fn files_to_show(&self, running: &RunningRecall) -> Vec<Ino> {
-        let map = self.map.current();
-        let mut rules = map.with_ancestors(running.subtree).filter_map(|id| map.subtrees.get(&id)?.expiry.as_ref());
-        if rules.any(|rule| rule.max_bytes > 0) { self.unregistered_files_in(&running.exclusive) } else { Vec::new() }
-    }
-
-    fn unregistered_files_in(&self, dirs: &[Ino]) -> Vec<Ino> {
-        let lacks_handle = |ino: &Ino| self.open.get(ino).is_some_and(|open| !open.has_handle);
-        self.inodes_in(dirs).filter(lacks_handle).collect()
+        unregistered_files_in(self, &running.held)
     }
 
     /// Ends or downgrades the leases of a recall, and answers it.
@@ -177,4 +164,16 @@ impl CacheState {
             self.leases.end_reads_at(*dir, until);
         }
     }
+}
+
+fn unregistered_files_in(state: &CacheState, dirs: &[Ino]) -> Vec<Ino> {
+    state.inodes_in(dirs).filter(|ino| state.open.get(ino).is_some_and(|open| !open.has_handle)).collect()
+}
+
+/// Returns the open files that need handles at a downgrade. The reader may be a rule with a size, which must not count a file that
+/// still grows (R164).
+pub fn files_to_show(state: &CacheState, running: &RunningRecall) -> Vec<Ino> {
+    let map = state.map.current();
+    let mut rules = map.with_ancestors(running.subtree).filter_map(|id| map.subtrees.get(&id)?.expiry.as_ref());
+    if rules.any(|rule| rule.max_bytes > 0) { unregistered_files_in(state, &running.exclusive) } else { Vec::new() }
 }

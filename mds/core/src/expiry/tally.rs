@@ -67,6 +67,8 @@ pub(super) struct Tally {
     max_bytes: u64,
     /// The times of the files that may have arrived during the walk. Later ones are from a wrong clock.
     recent: Range<i64>,
+    /// The recent files count like the others.
+    pub assumes_no_change: bool,
     /// All files, unless they are too many.
     files: Option<Vec<Candidate>>,
     earlier_bytes: u64,
@@ -82,6 +84,7 @@ impl Tally {
         Self {
             max_bytes,
             recent: now.saturating_sub(MAX_LAG_NANOS)..now.saturating_add(MAX_STEP_NANOS),
+            assumes_no_change: false,
             files: Some(Vec::new()),
             earlier_bytes: 0,
             recent_bytes: 0,
@@ -92,10 +95,11 @@ impl Tally {
     pub fn add(&mut self, file: Candidate) {
         // Nothing can remember the inodes of a large tree, so each name counts with its part.
         let bytes = file.size.div_ceil(file.nlink.max(1).into());
-        let may_grow = file.is_open && (0..GROWING_NANOS).contains(&self.recent.start.saturating_sub(file.arrived_at));
-        if may_grow || self.recent.contains(&file.arrived_at) {
+        let growing = self.recent.start.saturating_sub(GROWING_NANOS)..self.recent.end;
+        let may_grow = file.is_open && growing.contains(&file.arrived_at);
+        if may_grow || self.recent.contains(&file.arrived_at) && !self.assumes_no_change {
             self.recent_bytes = self.recent_bytes.saturating_add(bytes);
-            if file.is_open {
+            if may_grow {
                 return;
             }
         } else {
@@ -169,6 +173,15 @@ mod tests {
             tally.add(Candidate { is_open: true, ..file(2, arrived_at, 20) });
             assert!(tally.may_exceed());
             assert!(matches!(tally.surplus(true), Surplus::Files(files) if files.len() == expected));
+        }
+    }
+
+    #[test]
+    fn r164_the_dry_run_of_a_large_tree_counts_the_files_that_have_just_arrived() {
+        for assumes_no_change in [false, true] {
+            let mut tally = Tally { assumes_no_change, ..Tally::new(15_000, NOW) };
+            (0..20_000).for_each(|ino| tally.add(file(ino, NOW, 1)));
+            assert_eq!(matches!(tally.surplus(true), Surplus::UpTo(_)), assumes_no_change);
         }
     }
 

@@ -119,6 +119,7 @@ impl Walk {
                 after: dir.after.clone(),
                 limit: PAGE_ENTRIES,
                 want_attrs: true,
+                want_open: true,
                 ..ReaddirRequest::default()
             };
             (dir.base.subtree, Op::Readdir(request))
@@ -197,7 +198,8 @@ impl Walk {
         let changed_at = attr.changed_at();
         let arrived_at = changed_at.max(path_time);
         let due_at = age.map(|age| arrived_at.saturating_add(age.as_nanos() as i64).saturating_add(MAX_LAG_NANOS));
-        let (is_open, base) = (entry.is_open, dir.base);
+        let is_open = entry.is_open;
+        let base = dir.base;
         Some(Candidate { path, size, arrived_at, due_at, ino, version, nlink, is_open, changed_at, path_time, base })
     }
 }

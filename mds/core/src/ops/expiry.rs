@@ -6,7 +6,7 @@ use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
 use crate::inode::Inode;
 use crate::interrupt::OpResult;
 use crate::permission::{Credentials, READ};
-use crate::resolve::{Tree as _, find_dir};
+use crate::resolve::find_dir;
 use crate::view::View;
 
 pub(crate) fn get(view: &mut View<'_>, request: &GetExpiryRequest) -> OpResult<GetExpiryResponse> {
@@ -50,8 +50,10 @@ pub(super) fn check_unchanged(
     // Each removal of another name has raised the version by one.
     let lost_names = u64::from(expired.nlink.saturating_sub(inode.nlink));
     let is_same = (ino.0, inode.version) == (expired.ino, expired.version.saturating_add(lost_names)) && home.is_none();
+    // A mount registers handles for reads, also for the files that it has open for writing (R33).
+    let is_in_use = inode.is_being_written || view.ns.handles.is_open(ino);
     // A directory that has left and returned has given its files a new arrival.
-    if is_same && view.ns.last_run.path_time <= expired.path_time && !view.is_open(ino, inode) {
+    if is_same && view.ns.last_run.path_time <= expired.path_time && !is_in_use {
         return Ok(());
     }
     Err(Error::explained(Errno::ECANCELED, "the file is open, or has changed since its listing".to_owned()).into())

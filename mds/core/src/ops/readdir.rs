@@ -19,7 +19,11 @@ use prost::Message as _;
 
 pub(crate) fn run(view: &mut View<'_>, request: &ReaddirRequest) -> OpResult<ReaddirResponse> {
     if request.handle == 0 {
-        return run_by_path(view, request);
+        let mut page = run_by_path(view, request)?;
+        if request.want_open {
+            page.entries.iter_mut().for_each(|entry| entry.is_open |= view.ns.handles.is_open(Ino(entry.ino)));
+        }
+        return Ok(page);
     }
     let handle = view.handle(request.handle, request.handle_ino)?;
     let inode = view.inode(handle.ino)?;
@@ -138,7 +142,7 @@ fn entry_with_attr(
         body,
         content,
         details,
-        is_open: tree.is_open(dentry.ino, &inode),
+        is_open: request.want_open && inode.is_being_written,
         is_protected: who.check_delete(dir_inode, &inode).is_err(),
         ..entry_without_attr(name, dentry)
     })

@@ -69,10 +69,6 @@ pub(crate) trait Tree {
     fn listed_name(&mut self, dir: Ino, inode: &Inode, name: &Bytes) -> OpResult<Option<Dentry>>;
     /// Reads the inode of an entry of that page, unless the listing may show only its name.
     fn listed_inode(&mut self, dir: Ino, name: &Bytes, dentry: Dentry) -> OpResult<Option<Arc<Inode>>>;
-    /// Returns true if a client is known to have an inode open.
-    fn is_open(&self, _ino: Ino, _inode: &Inode) -> bool {
-        false
-    }
     /// Returns true if the program of the session knows no ACLs.
     fn hides_acls(&self) -> bool {
         false
@@ -116,11 +112,6 @@ pub(crate) fn cross(
 }
 
 impl Tree for View<'_> {
-    fn is_open(&self, ino: Ino, inode: &Inode) -> bool {
-        // A mount registers handles for reads, also for the files that it has open for writing (R33).
-        inode.is_being_written || self.ns.handles.is_open(ino)
-    }
-
     fn start(&mut self, target: Option<&Target>) -> OpResult<(Ino, Bytes)> {
         let Target { base, path } = checked_target(target)?;
         self.ns.last_run.path_time = 0;
