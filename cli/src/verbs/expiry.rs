@@ -7,7 +7,8 @@
 //! `rule_above` (null unless that deletes the files) and `is_partial`.
 
 use std::ffi::OsStr;
-use std::io::IsTerminal as _;
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, IsTerminal as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
@@ -112,11 +113,11 @@ fn warn_of_obstacle(dir: &Path, state: &GetExpiryResponse) {
 }
 
 /// Shows what is due at once, and fails unless the user agrees to it.
-fn confirm(session: &Session, dir: &Path, due: &Preview, is_agreed: bool) -> Result<(), Failure> {
+fn confirm(session: &Session, dir: &Path, due: &Preview, is_agreed: bool, may_ask: bool) -> Result<(), Failure> {
     if due.files.is_empty() && !due.is_partial {
         return Ok(());
     }
-    let has_terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+    let has_terminal = may_ask && std::io::stderr().is_terminal();
     if !session.json {
         print_files(dir, due, MAX_NAMED_FILES)?;
         output::line(summary("Due for deletion", dir, due))?;
@@ -133,7 +134,8 @@ fn confirm(session: &Session, dir: &Path, due: &Preview, is_agreed: bool) -> Res
         return Ok(());
     }
     eprint!("Delete {} files? [y/N] ", due.files.len());
-    let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+    let mut answer = String::new();
+    let _ = File::open("/dev/tty").and_then(|terminal| BufReader::new(terminal).read_line(&mut answer));
     if ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
         return Ok(());
     }
@@ -167,7 +169,9 @@ pub async fn import(
     yes: bool,
 ) -> Result<(), Failure> {
     let state = expiry::read(client, dir).await?;
-    confirm(session, dir, &due_after(client, &state, request.clone(), Consent { dry_run: false, yes }).await?, yes)?;
+    let due = due_after(client, &state, request.clone(), Consent { dry_run: false, yes }).await?;
+    // The standard input may be the configuration.
+    confirm(session, dir, &due, yes, true)?;
     Ok(expiry::change(client, dir, request).await.map(drop)?)
 }
 
@@ -182,7 +186,7 @@ async fn change(
     if consent.dry_run {
         return print_preview(session, dir, state, &due);
     }
-    confirm(session, dir, &due, consent.yes)?;
+    confirm(session, dir, &due, consent.yes, std::io::stdin().is_terminal())?;
     let rule = expiry::change(client, dir, request_of(limits)).await?;
     let state = GetExpiryResponse { expiry: rule.map(Box::new), ..expiry::read(client, dir).await.unwrap_or_default() };
     if session.json {

@@ -361,7 +361,7 @@ impl Expirer {
         let is_unchanged = self.listed.marks == Some(marks);
         if let Some((tally, _)) = &pass.tally {
             self.listed.was_over = tally.may_exceed();
-            if tally.may_exceed() && tally.has_recent_files() {
+            if tally.needs_another_pass() {
                 self.listed.marks = None;
             }
         }

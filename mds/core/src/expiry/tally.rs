@@ -73,6 +73,7 @@ pub(super) struct Tally {
     files: Option<Vec<Candidate>>,
     earlier_bytes: u64,
     recent_bytes: u64,
+    growing_bytes: u64,
     histogram: Histogram,
 }
 
@@ -88,6 +89,7 @@ impl Tally {
             files: Some(Vec::new()),
             earlier_bytes: 0,
             recent_bytes: 0,
+            growing_bytes: 0,
             histogram: Histogram { max_bytes, bins: BTreeMap::new(), bytes: 0, cut: None },
         }
     }
@@ -96,12 +98,12 @@ impl Tally {
         // Nothing can remember the inodes of a large tree, so each name counts with its part.
         let bytes = file.size.div_ceil(file.nlink.max(1).into());
         let growing = self.recent.start.saturating_sub(GROWING_NANOS)..self.recent.end;
-        let may_grow = file.is_open && growing.contains(&file.arrived_at);
-        if may_grow || self.recent.contains(&file.arrived_at) && !self.assumes_no_change {
+        if file.is_open && growing.contains(&file.arrived_at) {
+            self.growing_bytes = self.growing_bytes.saturating_add(bytes);
+            return;
+        }
+        if self.recent.contains(&file.arrived_at) && !self.assumes_no_change {
             self.recent_bytes = self.recent_bytes.saturating_add(bytes);
-            if may_grow {
-                return;
-            }
         } else {
             self.earlier_bytes = self.earlier_bytes.saturating_add(bytes);
             self.histogram.add(&file, bytes);
@@ -117,9 +119,10 @@ impl Tally {
         self.earlier_bytes.saturating_add(self.recent_bytes) > self.max_bytes
     }
 
-    /// Returns true if some files may not count yet.
-    pub fn has_recent_files(&self) -> bool {
-        self.recent_bytes > 0
+    /// Returns true if the files that do not count yet may bring the others above the limit, without any further change.
+    pub fn needs_another_pass(&self) -> bool {
+        let later_bytes = self.recent_bytes.saturating_add(self.growing_bytes);
+        later_bytes > 0 && self.earlier_bytes.saturating_add(later_bytes) > self.max_bytes
     }
 
     /// Ends the tally. `is_unchanged`: the tree has not changed during the walk.
@@ -171,7 +174,7 @@ mod tests {
             let mut tally = Tally::new(21, NOW);
             tally.add(file(1, 1, 10));
             tally.add(Candidate { is_open: true, ..file(2, arrived_at, 20) });
-            assert!(tally.may_exceed());
+            assert_eq!([tally.may_exceed(), tally.needs_another_pass()], [expected > 0, expected == 0]);
             assert!(matches!(tally.surplus(true), Surplus::Files(files) if files.len() == expected));
         }
     }

@@ -98,7 +98,7 @@ fn r164_an_import_lists_what_its_rule_deletes_and_asks_on_a_terminal() {
     let script = r#"
         pando mkdir /c; pando expiry set /c --size 1K; pando config export >exported
         pando expiry set /c --size 1G; put 2000 /c/precious
-        echo n | fails script -qec "$PANDO config import exported" shown; grep /c/precious shown; pando --json expiry ls | grep $((1 << 30))
+        echo n | fails script -qec "$PANDO config import - <exported" shown; grep /c/precious shown; pando --json expiry ls | grep $((1 << 30))
         pando config import exported | grep /c/precious; wait_for fails pando stat /c/precious"#;
     run_script(&format!("{HELPERS}{script}"));
 }

@@ -10,10 +10,10 @@ fn run(script: &str) {
 fn expiry_rules_of_7d2f19a1_keep_their_limits_and_their_user() {
     run(
         r#"pando --json expiry ls | jq -es --slurpfile old "$fixtures/expiry.txt" 'length == ($old | length) and contains($old)'
-        # One file too many. The oldest is not the user's to delete, and the next counts from the rename of its directory.
-        head -c 3000 /dev/zero | pando put - /cache/new
+        # One file too many. The oldest is not the user's to delete, so it does not count. The next is as old as the rename of its directory.
+        for name in new newer; do head -c 3000 /dev/zero | pando put - /cache/$name; done
         wait_for fails pando stat /cache/old
-        for name in private/oldest renamed/file new; do pando stat /cache/$name; done
+        for name in private/oldest renamed/file new newer; do pando stat /cache/$name; done
         pando user revoke ci
         has_stopped() { pando --json status | jq -e '.expiry_rules | length == 2 and all(.obstacle)'; }
         wait_for has_stopped"#,
