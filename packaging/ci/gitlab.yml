@@ -52,7 +52,8 @@ workflow:
     # No job may build the submodule of another commit.
     - |
       # shellcheck disable=SC2016
-      git submodule -q foreach '[ "$sha1" = "$(git rev-parse HEAD)" ] || git -C "$toplevel" submodule -q deinit -f "$sm_path"'
+      [ ! -e .gitmodules ] ||
+        git submodule -q foreach '[ "$sha1" = "$(git rev-parse HEAD)" ] || git -C "$toplevel" submodule -q deinit -f "$sm_path"'
   after_script:
     # A failed command ends the script, so a failed promotion must not count as one.
     - |

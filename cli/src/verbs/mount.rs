@@ -231,6 +231,7 @@ fn start_in_background(args: &MountArgs) -> Result<(), Failure> {
     let mut child = Command::new(program)
         .args(std::env::args_os().skip(1))
         .env(BACKGROUND, "1")
+        .env_remove(pando_launcher::STEP_VARIABLE)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

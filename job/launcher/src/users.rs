@@ -88,11 +88,17 @@ impl Users {
     }
 
     /// Stops the processes which the steps of a workspace have started, so that they cannot write into the next one.
+    /// Those that also belong to another open workspace stay, because they have to prevent its promotion.
     pub fn stop_steps(device: &str, steps_of: &[&Path]) {
+        let table = MountInfo::all().unwrap_or_default();
+        let kind = table.iter().find(|mount| mount.device == device).map(|mount| &mount.kind);
+        let others = table.iter().filter(|mount| Some(&mount.kind) == kind && mount.device != device);
+        let others = Vec::from_iter(others.map(|mount| mount.point.as_path()));
+        let is_only_own = |process: u32| is_of_step(process, steps_of) && !is_of_step(process, &others);
         let look = || {
             let mut users = Self::of(device, steps_of);
             users.mounts.clear();
-            users.holders.retain(|process| !users.callers.contains(&process.id) && is_of_step(process.id, steps_of));
+            users.holders.retain(|process| !users.callers.contains(&process.id) && is_only_own(process.id));
             users
         };
         Self::wait_for(look, false, true);

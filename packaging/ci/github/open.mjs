@@ -1,6 +1,6 @@
 // Main step of the action, which opens the workspace.
 import { randomUUID } from "node:crypto";
-import { appendFileSync, existsSync, mkdirSync, rmSync } from "node:fs";
+import { appendFileSync, existsSync, mkdirSync, realpathSync, rmSync } from "node:fs";
 import { join, resolve } from "node:path";
 import { readInput, runProgram, runStep } from "./runner.mjs";
 
@@ -34,7 +34,7 @@ runStep(() => {
   appendFileSync(GITHUB_STATE, `tree=${tree}\njob=${job}\n`);
   runProgram("pando", "workspace", "open", `--job=${job}`, "--best-effort", ...chooseBase(bases), `--at=${tree}`);
   // The close finds the processes of later steps by this variable.
-  appendFileSync(GITHUB_ENV, `PANDO_STEP_OF=${PANDO_STEP_OF}:${tree}\n`);
+  appendFileSync(GITHUB_ENV, `PANDO_STEP_OF=${PANDO_STEP_OF}:${realpathSync(tree)}\n`);
 
   if (!existsSync(join(tree, ".git"))) return;
   rmSync(join(tree, ".git/index.lock"), { force: true });

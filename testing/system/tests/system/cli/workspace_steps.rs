@@ -105,7 +105,11 @@ fn r160_no_process_of_a_step_outlives_its_workspace_or_is_overlooked_by_a_promot
 
         pando workspace open /ci/base --at src
         pando workspace exec src -- sh -c 'cd /; (echo half >$0; sleep 3; echo whole >$0) >/dev/null 2>&1 &' $here/src/file
-        pando workspace close src --promote; [ "$(pando cat /ci/base/file)" = whole ]"#);
+        pando workspace close src --promote; [ "$(pando cat /ci/base/file)" = whole ]
+
+        mkdir -p second; for dir in src second; do pando workspace open /ci/base --at $dir; done
+        left=$(pando workspace exec src -- "$PANDO" workspace exec $here/second -- sh -c 'cd /; sleep 600 >/dev/null 2>&1 & echo $!')
+        pando workspace close second; fails is_gone $left; pando workspace close src; is_gone $left"#);
 }
 
 #[test]
