@@ -60,7 +60,7 @@ fn r143_a_full_pool_is_named_with_its_cure() {
         for case in 'metadata 1' 'data large'; do
           set -- $case
           wait_for test -s $1/osd/fjall/reserve
-          fallocate -l $(($(df -B1 --output=avail $1 | tail -1) - (12 << 20))) $1/other
+          wait_for leave_free $1 12
           wait_for shows "takes deletes only, in the $1 pool: add an OSD that holds $1" status
           shows "The pool $1 has no room" df; wait_for shows ' 0 B  *100 %  *all' df
           wait_for says "full ($1 pool)" pando put tree/$2 /new

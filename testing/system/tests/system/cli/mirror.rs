@@ -105,7 +105,7 @@ fn r146_a_full_target_keeps_its_base_and_goes_on_with_more_room() {
     run_with_sites(
         r#"mkdir data-b; mount -t tmpfs -o size=600M tmpfs data-b; start_cluster; start_b; start_mount a; PANDO_MONS=$B start_mount b
         make_tree a/home; base=$(mirror | cut -d : -f 1); head -c 20M /dev/urandom >a/home/new
-        fallocate -l $(($(df -B1 --output=avail data-b | tail -1) - (20 << 20))) data-b/other
+        wait_for leave_free data-b 20
         names_others() { b df | grep 'Other programs'; }; wait_for names_others
         for _ in 1 2; do says ENOSPC mirror; done; warns 'has stopped' pando; warns 'has stopped' b
         b mirror status /home | grep $base; are_equal {a,b}/home/.snapshots/$base
@@ -140,7 +140,7 @@ fn r146_the_next_round_frees_what_was_deleted_at_a_full_source() {
     run_with_sites(
         r#"mkdir data; mount -t tmpfs -o size=200M tmpfs data; start_cluster; start_b; pando setting set token_lifetime_millis 2s
         pando mkdir /home; head -c 30M /dev/urandom >old; pando put old /home/old; mirror
-        fallocate -l $(($(df -B1 --output=avail data | tail -1) - (10 << 20))) data/other
+        wait_for test -s data/osd.0/fjall/reserve; wait_for leave_free data 6
         names_others() { pando df | grep 'Other programs'; }; wait_for names_others; warns 'other programs use' pando
         pando rm /home/old; says ENOSPC pando snapshot create /home; mirror; wait_for pando mkdir /home/room
         wait_for warns 'lack of space in the last minute' pando"#,

@@ -29,6 +29,8 @@ start_cluster() {
   PANDO_MONS=$(sed -n 's/.*"mons":\["\([^"]*\)".*/\1/p' up.json)
   export PANDO_MONS
 }
+# Fills a disk up to so many MiB. That fails if an OSD takes more than those meanwhile.
+leave_free() { fallocate -l $(($(df -B1 --output=avail "$1" | tail -1) - ($2 << 20))) "$1/other"; }
 # Starts a cluster for `await_idle`, which waits until the engine has merged all deletes so far.
 start_watched_cluster() { RUST_LOG=warn,pando::idle=debug start_cluster "$@" 2> >(tee cluster.log | grep -v pando::idle >&2); }
 has_idle_checks() { [ "$(grep -c pando::idle cluster.log)" -ge "$1" ]; }
@@ -42,7 +44,7 @@ long_leases() { pando setting set lease_millis 6000; }
 # After SIGCONT, an OSD could store the waiting data before it notices the full disk. A new one measures the disk first.
 resume_on_full_disk() {
   kill -KILL "$cluster"; wait "$cluster" || true
-  fallocate -l $(($(df -B1 --output=avail data | tail -1) - (20 << 20))) data/other
+  wait_for leave_free data 20
   start_cluster
 }
 # start_mount DIR [OPTIONS]
