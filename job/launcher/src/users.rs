@@ -88,7 +88,7 @@ impl Users {
     }
 
     /// Stops the processes which the steps of a workspace have started, so that they cannot write into the next one.
-    /// Those that also belong to another open workspace stay, because they have to prevent its promotion.
+    /// A process that also belongs to another open workspace stays, because it has to prevent that promotion.
     pub fn stop_steps(device: &str, steps_of: &[&Path]) {
         let table = MountInfo::all().unwrap_or_default();
         let kind = table.iter().find(|mount| mount.device == device).map(|mount| &mount.kind);

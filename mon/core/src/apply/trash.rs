@@ -67,7 +67,7 @@ pub(super) fn note_merge(map: &mut ClusterMap, child: SubtreeId) {
     if emptied_at <= 1 || !map.supports(Feature::LastingTrashes) {
         return;
     }
-    // It has also emptied the trashes that were merged into it.
+    // The emptying of the child has included the trashes that were merged into it.
     let merged = map.lineage.iter().filter(|it| it.merged && map.successor(it.child) == Some(child)).map(|it| it.child);
     let trashes = Vec::from_iter(merged.chain([child]).map(|id| EmptiedTrash { subtree: id.0, emptied_at }));
     let list = &mut map.trash.get_or_insert_default().emptied;
