@@ -99,9 +99,8 @@ impl Client {
 
     /// Returns a client whose calls fail with ELOOP where a path would follow a symlink. It shares the session.
     ///
-    /// Errors: EOPNOTSUPP if a daemon is too old.
+    /// Errors: none.
     pub fn refusing_symlinks(&self) -> Result<Self> {
-        self.require(Feature::Puts)?;
         Ok(self.with_caller(Caller { follows_no_symlink: true, ..Caller::clone(&self.caller) }))
     }
 

@@ -26,16 +26,7 @@ impl SessionDisk {
     /// `identity` stands for the credential. So a server that only claims the id of a cluster shares nothing with it.
     pub fn new(store: Arc<dyn ContentStore>, identity: &[u8], map: MapWatch) -> Self {
         let scope = Sha256::new().chain_update(map.current().cluster_id).chain_update(identity).finalize().into();
-        let disk = Self { store, scope, map };
-        if !disk.is_allowed() {
-            tracing::warn!("the disk cache stays unused until all daemons are updated: see `pando status`");
-        }
-        disk
-    }
-
-    /// Returns false while an older rank may let bytes change under their content id.
-    pub fn is_allowed(&self) -> bool {
-        self.map.current().supports(Feature::ContentIds)
+        Self { store, scope, map }
     }
 
     fn content(&self, ContentId { ino, version, ctime, size }: ContentId) -> Content {

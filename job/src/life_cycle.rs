@@ -81,10 +81,6 @@ async fn end_session(client: Client) {
 /// Chooses the base, and fetches its names.
 async fn load<'a>(client: Client, start: &Start<'a>) -> Result<(Origin<'a>, LoadedJob), JobError> {
     let Start { args, report, .. } = *start;
-    if !client.map().supports(Feature::LocalJobs) {
-        let text = "jobs need all daemons to be updated: `pando status` names the older ones";
-        return Err(JobError::Local(text.to_owned()));
-    }
     let base = base::choose(&client, args, report).await?;
     let place = match clone::find_place(&client, args, start.has_credential).await {
         Ok(place) => Ok(place.for_source(&base.path)),

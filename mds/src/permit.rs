@@ -194,8 +194,6 @@ fn needed_right(operation: &Operation, outcome: &Outcome, has_read: bool) -> Rig
             let has_writes = change.as_ref().is_some_and(|change| !change.writes.is_empty());
             operation.op.as_ref().map_or(Right::Write, |op| needed_for_success(op, has_writes))
         }
-        // R106: an old client reads shared objects only after a copy.
-        Outcome::NeedSpill(_) if is_read_of_file(operation) => Right::Read,
         Outcome::AwaitAppends(..)
         | Outcome::NeedInos(_)
         | Outcome::NeedSpill(_)
@@ -203,13 +201,6 @@ fn needed_right(operation: &Operation, outcome: &Outcome, has_read: bool) -> Rig
         | Outcome::NeedRoutes(_)
         | Outcome::NeedMerge(_)
         | Outcome::CrossSubtree(..) => Right::Write,
-    }
-}
-
-fn is_read_of_file(operation: &Operation) -> bool {
-    match &operation.op {
-        Some(Op::Open(open)) => open.flags & OpenFlag::Write as u32 == 0,
-        op => matches!(op, Some(Op::ReadFile(_))),
     }
 }
 

@@ -85,9 +85,6 @@ impl End {
         if uid_of(client) != 0 {
             return Err(Refusal::NotRoot(shown(&label)).into());
         }
-        if !client.map().supports(Feature::Snapshots) {
-            return Err(Refusal::TooOld(shown(&label)).into());
-        }
         let dir = client.open_dir(path).await.map_err(|error| Error::from(error).at(&label[..]))?;
         let dir = Node::from(dir).shown_as(&label);
         if Ino(dir.ino()).is_in_snapshot() {

@@ -8,7 +8,7 @@ use futures_util::future::try_join;
 use pando_client::File;
 use pando_client::internal::Node;
 use pando_cluster_map::Feature;
-use pando_mds_core::snapshots::{likely_ino, shown_number};
+use pando_mds_core::snapshots::shown_number;
 use pando_proto::Ino;
 use pando_proto::mds::{Attr, DataHome, Digest, DirEntry, EntryDetails, FileKind, Xattr};
 use pando_proto::random::mix;
@@ -24,7 +24,7 @@ pub(crate) struct Entry {
     pub attr: Attr,
     /// The entry as the rank has listed it.
     pub listed: DirEntry,
-    /// The extended attributes, sorted by name. A rank of release 0.4 does not list them.
+    /// The extended attributes, sorted by name. Only listings bring them along.
     details: OnceCell<EntryDetails>,
 }
 
@@ -38,10 +38,7 @@ fn snapshot_of(dir: &Node) -> u32 {
 }
 
 impl Entry {
-    pub fn new(dir: &Node, mut attr: Attr, mut listed: DirEntry) -> Rc<Self> {
-        if attr.lasting_ino == 0 {
-            attr.lasting_ino = likely_ino(snapshot_of(dir), Ino(attr.ino)).0;
-        }
+    pub fn new(dir: &Node, attr: Attr, mut listed: DirEntry) -> Rc<Self> {
         // R136: a file without a lasting id has one that only holds in this snapshot.
         listed.content.take_if(|id| id.ino == attr.ino);
         let mut details = listed.details.take();
@@ -106,7 +103,6 @@ impl Entry {
         self.listed.content.is_none()
             && !self.is_lost()
             && shown_number(snapshot_of(&self.dir), Ino(objects.ino)).0 == self.attr.ino
-            && self.dir.client().map().supports(Feature::ContentIds)
     }
 
     /// Returns the size of the content.
@@ -170,9 +166,9 @@ impl Entry {
         Ok(self.attr.mtime == other.attr.mtime && self.has_permissions_of(other).await? && !self.lacks_mark_of(other))
     }
 
-    /// Returns true for a directory that could have the digest of another, and has not. S3 clients see that (R149).
+    /// Returns true for a directory that lacks the digest of another. S3 clients see that (R149).
     pub fn lacks_mark_of(&self, other: &Self) -> bool {
-        self.is_dir() && self.attr.digest != other.attr.digest && self.dir.client().map().supports(Feature::Puts)
+        self.is_dir() && self.attr.digest != other.attr.digest
     }
 
     /// Returns true if at most the attributes and the bytes of a file differ.

@@ -95,8 +95,6 @@ pub enum Refusal {
     NotRoot(String),
     #[error("{0} is in a snapshot: name a live directory")]
     InSnapshot(String),
-    #[error("{0}: a daemon of this cluster is too old for snapshots: upgrade all daemons first")]
-    TooOld(String),
     #[error("the directory is not the target of a mirror: `pando mirror status` lists those that are")]
     NoTarget,
     #[error(

@@ -46,7 +46,6 @@ impl Listing {
                 Some(rest) => &rest[..rest.len().min(MAX_PAGE_ENTRIES)],
                 None => &[],
             };
-            let want_content_ids = dir.client().map().supports(Feature::ContentIds);
             let after = self.after.clone();
             let only_names = asked.to_vec();
             let page = request!(
@@ -58,7 +57,7 @@ impl Listing {
                     want_attrs: true,
                     want_details: true,
                     want_bodies,
-                    want_content_ids
+                    want_content_ids: true
                 }
             )?;
             if page.entries.is_empty() && !page.end {

@@ -89,12 +89,10 @@ pub(crate) async fn remove_file(
         let found = check_attributes(aside, known, 1).await?;
         // A handle can still write. Other names keep such a write, and the round itself may change the file through them.
         let is_last_name = found.nlink == 1;
-        if let Proof::Hash(hash) = proof {
-            let has_bytes = transfer.hash(&Box::pin(aside.open_file()).await?).await? == hash;
-            // Release 0.4 ignores the condition below.
-            if !has_bytes || is_last_name && stat(aside).await?.version != found.version {
-                return Err(interference(known));
-            }
+        if let Proof::Hash(hash) = proof
+            && transfer.hash(&Box::pin(aside.open_file()).await?).await? != hash
+        {
+            return Err(interference(known));
         }
         let condition = is_last_name.then(|| Condition::tagged(found.tag()).into());
         match request!(aside, Unlink, UnlinkRequest { condition }) {
@@ -108,11 +106,6 @@ pub(crate) async fn remove_file(
         Err(error) if known.name().starts_with(PREFIX.as_bytes()) => Err(error),
         Err(error) => rename(aside, place, mode).await.and(Err(error)),
     }
-}
-
-/// Returns true if the copies below a directory get [seals](Entry::seal). Release 0.4 stores none.
-pub(crate) fn has_seals(dir: &Node) -> bool {
-    dir.client().map().supports(Feature::Puts)
 }
 
 async fn put(place: &Node, content: Content, digest: Digest) -> Result<Option<Attr>> {
@@ -138,7 +131,7 @@ async fn without_acls(dir: &Node, name: &[u8], created: Option<Attr>) -> Result<
 
 /// Creates a directory that only root may enter.
 pub(crate) async fn create_dir(dir: &Node, name: &[u8], digest: Option<Digest>) -> Result<Node> {
-    let created = match digest.filter(|_| has_seals(dir)) {
+    let created = match digest {
         Some(digest) => put(&dir.below(name), Content::Directory(true), digest).await?,
         None => request!(&dir.below(name), Mkdir, MkdirRequest { mode: UNFINISHED_MODE })?.attr,
     };
@@ -186,11 +179,7 @@ async fn create_small(transfer: &Transfer, place: &Node, wanted: &Entry) -> Resu
         None if size == 0 => Bytes::new(),
         None => Box::pin(wanted.open().await?.read_at(0, size as usize)).await?,
     };
-    let flags = OpenFlag::Create as u32 | OpenFlag::Exclusive as u32;
-    let created = match has_seals(place) {
-        true => put(place, Content::Data(data), wanted.seal()).await?,
-        false => request!(place, WriteFile, WriteFileRequest { flags, mode: UNFINISHED_MODE, data })?.attr,
-    };
+    let created = put(place, Content::Data(data), wanted.seal()).await?;
     count(&transfer.counters.sent_bytes, size);
     Ok(created)
 }
@@ -215,10 +204,7 @@ async fn try_create_large(transfer: &Transfer, dir: &Node, name: &[u8], wanted: 
     let inode = without_acls(dir, name, Some(*last_metadata(&file)?.as_proto())).await?;
     transfer.copy(&wanted.open().await?, &file).await?;
     set_attributes(&inode, None, wanted).await?;
-    match has_seals(dir) {
-        true => put(place, Content::Unnamed(inode.ino()), wanted.seal()).await.map(drop)?,
-        false => link(inode.ino(), place).await?,
-    }
+    put(place, Content::Unnamed(inode.ino()), wanted.seal()).await?;
     file.close().await?;
     Ok(inode.ino())
 }
@@ -239,7 +225,7 @@ pub(crate) async fn set_attributes(inode: &Node, present: Option<&Entry>, wanted
     copy::Target::of(inode).set_exactly(&copy::Attributes::of(&wanted.attr, new.to_vec()), before).await?;
 
     // The digest of a directory comes last, because the other attributes end the mark of an implicit one (R149).
-    let is_implicit = wanted.is_dir() && wanted.attr.digest == Some(Digest::IMPLICIT) && has_seals(inode);
+    let is_implicit = wanted.is_dir() && wanted.attr.digest == Some(Digest::IMPLICIT);
     if is_implicit && (sets_owner || old != new) || present.is_some_and(|present| present.lacks_mark_of(wanted)) {
         let content = Some(Content::Directory(true));
         let condition = Some(Condition::PRESENT);

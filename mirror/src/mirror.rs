@@ -80,8 +80,7 @@ async fn look_at(source: &End, target: &End) -> Result<Situation> {
         target: at_target,
         is_target_empty: top.entries == 0,
         losses: maps.each_ref().map(|map| map.loss_number()),
-        // Release 0.4 notes no checks.
-        are_unchecked: maps.each_ref().map(|map| map.supports(Feature::Repairs) && map.has_unchecked_loss()),
+        are_unchecked: maps.each_ref().map(|map| map.has_unchecked_loss()),
     })
 }
 
@@ -92,15 +91,10 @@ impl Mirror {
     /// A round would be refused, or another mirror is running.
     pub async fn start(mut source: End, mut target: End, options: Options, on_wait: impl Fn(Duration)) -> Result<Self> {
         [source.interval, target.interval] = [options.interval; 2];
-        let situation = look_at(&source, &target).await?;
-        situation.plan(options.discard)?;
-        let lock = Lock::take(&target, LOCK_NAME, on_wait).await;
-        // A full target of release 0.5 makes no snapshot. A shorter time for its states has to free space all the same.
-        if lock.as_ref().is_err_and(MirrorError::lacks_space) {
-            remove_expired(&target, &situation.target, situation.id, None, options.keep).await?;
-        }
+        look_at(&source, &target).await?.plan(options.discard)?;
+        let lock = Lock::take(&target, LOCK_NAME, on_wait).await?;
         let transfer = Transfer::new(Arc::clone(&options.counters), options.bytes_per_second);
-        Ok(Self { source, target, lock: lock?, options, transfer })
+        Ok(Self { source, target, lock, options, transfer })
     }
 
     /// Brings the next state to the target.

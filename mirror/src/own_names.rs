@@ -97,7 +97,7 @@ impl OwnNames {
         let mut proofs = versions.map(Proof::Version).chain(entry.attr.digest.map(Proof::Digest)).chain([Proof::Empty]);
         Ok(!entry.is_file()
             || is_unfinished(&entry.attr)
-                && (entry.attr.digest.is_some() || !entry.dir.client().map().supports(Feature::Puts))
+                && entry.attr.digest.is_some()
             || proofs.any(is_named)
             || is_named(Proof::by_reading(transfer, entry).await?))
     }

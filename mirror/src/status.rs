@@ -25,9 +25,6 @@ pub struct Mirrors {
 /// # Errors
 /// The directory is gone, or the cluster does not answer.
 pub async fn mirrors_in(client: &Client, dir: &Path) -> Result<Mirrors> {
-    if !client.map().supports(Feature::Snapshots) {
-        return Ok(Mirrors::default());
-    }
     let snapshots = Snapshots::of(&Node::at(client, dir)?).await?;
     if snapshots.all.iter().all(|snapshot| Mark::parse(&snapshot.name).is_none()) {
         return Ok(Mirrors::default());

@@ -435,7 +435,7 @@ impl<'a> Update<'a> {
         let is_kept = self.findings.links.kept.contains_key(&wanted.attr.ino);
         match (copying, wanted.attr.digest) {
             _ if wanted.bytes() == 0 => Ok(Proof::Empty),
-            (Copying::Send, _) if living::has_seals(dir) && !is_kept => Ok(Proof::Digest(wanted.seal())),
+            (Copying::Send, _) if !is_kept => Ok(Proof::Digest(wanted.seal())),
             (Copying::Share, Some(digest)) => Ok(Proof::Digest(digest)),
             _ => Proof::by_reading(self.transfer, wanted).await,
         }

@@ -266,7 +266,7 @@ impl Node {
         }
     }
 
-    /// Proposes a higher feature level if all daemons support it (R56).
+    /// Proposes the next step towards the feature level of this program (R56).
     fn raise_feature_level(&mut self) {
         // Pending commands may register daemons whose versions are not known yet.
         if self.map.feature_level < FEATURE_LEVEL
@@ -274,7 +274,6 @@ impl Node {
             && let Some(leader) = &self.leading
             && let Some(command) = leader.versions.due_command(&self.map, &self.peers.versions())
         {
-            tracing::info!("all daemons are updated: the feature level rises");
             self.propose(&command, None);
         }
     }

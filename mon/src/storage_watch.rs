@@ -85,7 +85,7 @@ impl StorageWatch {
             self.calm_since = now;
         }
         self.handovers.clear();
-        if now.saturating_sub(self.calm_since) >= CALM_TIME && map.supports(Feature::EvenFilling) {
+        if now.saturating_sub(self.calm_since) >= CALM_TIME {
             let request = |(id, next): (PgId, OsdId)| {
                 let pg = map.pgs.get(&id)?;
                 let osd_id = pg.primary()?.0;
@@ -103,7 +103,7 @@ impl StorageWatch {
 
     /// Returns the commands that follow from the last check.
     pub fn due_commands(&mut self, now: Duration, map: &ClusterMap) -> Vec<Command> {
-        if self.checked_at != Some(now) || !map.supports(Feature::HostSpread) {
+        if self.checked_at != Some(now) {
             return Vec::new();
         }
         let mut commands = self.due_retries(now, map);

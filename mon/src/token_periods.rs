@@ -19,7 +19,7 @@ impl TokenPeriods {
         self.current.take_if(|(known, _)| *known != period);
         let (_, since) = self.current.get_or_insert((period, now));
         let lifetime = Duration::from_millis(map.setting_u64(settings::TOKEN_LIFETIME_MILLIS));
-        if now.saturating_sub(*since) < lifetime || !map.supports(Feature::TokenExpiry) {
+        if now.saturating_sub(*since) < lifetime {
             return None;
         }
         *since = now;

@@ -19,11 +19,8 @@ pub async fn open(options: &MountOptions, place: Option<&Path>) -> Result<Option
     DiskCache::open(dir, options.cache_dir_bytes, place).await.map(Some).map_err(|error| error.to_string())
 }
 
-/// Returns the number of bytes that the disk has not kept, or the reason why it keeps none. `pando warm` asks for that.
+/// Returns the number of bytes that the disk has not kept. `pando warm` asks for that.
 pub async fn dropped_bytes(disk: &DiskCache, cache: &Cache) -> Bytes {
-    if !cache.client().map().supports(Feature::ContentIds) {
-        return "the disk cache stays unused until all daemons are updated: see `pando status`".into();
-    }
     // The disk takes a file only when its changes are durable.
     cache.flush().await;
     disk.flush().await;

@@ -60,8 +60,6 @@ pub fn is_refused(mount: &Mounted, operation: &str, mut inodes: impl Iterator<It
 /// Returns the number of an inode on a mount of one snapshot. Backup programs compare it with that of their last run.
 pub fn lasting_number(found: &Metadata, has_frame: bool) -> u64 {
     match found.as_proto().lasting_ino {
-        // The rank is of release 0.4.
-        0 => found.ino(),
         ino if ino == Ino::ROOT.0 && has_frame => FRAMED_ROOT,
         ino => ino,
     }

@@ -150,19 +150,15 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
         if saved.is_none() && map.osds.values().all(|osd| osd.uuid != directory.uuid()) {
             saved_map::check_bucket(&config, &mon, &map).await?;
         }
-        identity::check_holds(&config, &map, &own)?;
+        identity::compare_holds(&config, &map, &own);
         identity::check(&config, &env.net, &mon, map, &own).await?;
     }
     let mut request = registration(&config, &directory, own, usage.total_bytes);
     request.seen_map = saved.as_ref().map(|saved| saved.version().to_proto());
-    let registered = mon.register_osd(request.clone()).await?;
+    let registered = mon.register_osd(request).await?;
     bind_to_cluster(&config, &directory, &registered.cluster_id)?;
     let map = registered.map.as_ref().ok_or_else(|| Error::new(Reason::Internal, "the mon sent no map"))?;
     let map = Arc::new(ClusterMap::from_proto(map)?);
-    // Older mons do not compare the maps.
-    if let Some(saved) = &saved {
-        map.check_follows(saved, "this OSD")?;
-    }
     let mut saver = MapSaver::default();
     let bucket = tokio::sync::watch::Sender::new(bucket::unchecked());
     saver.save(&disk, &map, bucket.subscribe()).await;
@@ -239,7 +235,6 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
             () = bucket::watch(&osd) => {}
             () = saving => {}
             () = scrubber.run() => {}
-            () = name_directory(&osd, request) => {}
         }
         // The OSD refuses everything from here on, before the mon may give its work to others (R13).
         osd.lease.give_up();
@@ -295,25 +290,6 @@ async fn refuse_bare_directory(config: &Config, env: &Env) -> Result<(), Error> 
     let own = identity::describe(config, [0; 16], &address);
     let map = saved_map::fetch_map(config, &mon, own.uuid, None).await?;
     identity::check_before_creation(config, &mon, map, &own).await
-}
-
-/// Repeats the registration when the mons begin to store the paths of directories, which is at the end of an update
-/// (R81). The future never ends.
-async fn name_directory(osd: &Osd, request: RegisterOsdRequest) {
-    let mut maps = osd.map.clone();
-    let is_due = |map: &ClusterMap| {
-        let own = map.osds.get(&osd.me).filter(|own| own.up && own.boot_id == request.boot_id);
-        map.supports(Feature::Locations) && own.is_some_and(|own| own.data_dir != request.data_dir)
-    };
-    loop {
-        if is_due(&maps.current())
-            && osd.lease.is_valid()
-            && let Err(error) = osd.mon.register_osd(request.clone()).await
-        {
-            tracing::debug!(%error, "the mons did not get the path of the data directory");
-        }
-        maps.changed().await;
-    }
 }
 
 fn bind_to_cluster(config: &Config, directory: &Directory, cluster: &Bytes) -> Result<(), Error> {

@@ -92,24 +92,15 @@ async fn wait_for_predecessors(mon: &MonClient, map: Arc<ClusterMap>, own: &Osd)
 }
 
 /// Compares `--holds` with the map, which wins (R143).
-///
-/// # Errors
-/// The OSD is new, and older mons would ignore the flag.
-pub(crate) fn check_holds(config: &Config, map: &ClusterMap, own: &Osd) -> Result<(), Error> {
+pub(crate) fn compare_holds(config: &Config, map: &ClusterMap, own: &Osd) {
     let holds = config.holds;
-    match map.osds.iter().find(|(_, osd)| osd.uuid == own.uuid) {
-        Some((id, known)) if known.holds != holds => tracing::warn!(
+    if let Some((id, known)) = map.osds.iter().find(|(_, osd)| osd.uuid == own.uuid && osd.holds != holds) {
+        tracing::warn!(
             "{id} holds {0} as before, and only `pando osd set` changes that. A new disk would hold {holds}: put \
              `holds = \"{0}\"` into the configuration",
             known.holds
-        ),
-        None if holds != Holds::All && map.exists() && !map.supports(Feature::Holds) => {
-            let message = "older daemons do not know --holds: update all first, or start this OSD without it";
-            return Err(Error::new(Reason::InvalidRequest, message));
-        }
-        _ => {}
+        );
     }
-    Ok(())
 }
 
 /// Checks a data directory against the map before its registration.

@@ -218,9 +218,6 @@ impl Scrubber {
     /// Returns the placement groups that need a scrub, those with the oldest one first.
     fn due_pgs(&self, may_begin_by_time: bool) -> Vec<PgId> {
         let map = self.osd.map.current();
-        if !map.supports(Feature::Scrub) {
-            return Vec::new();
-        }
         let interval = Duration::from_millis(map.setting_u64(settings::SCRUB_INTERVAL_MILLIS));
         let now = self.clock.wall_nanos();
         let mut due = Vec::new();

@@ -5,7 +5,7 @@ root: /volumes
 
 # The image from `packaging/build --image`. Import it on each node, or push it to your registry and name it here.
 image: localhost/pando:0.7.0
-# The image of the mounters. With "", they use `image`, except that mounters of release 0.4 keep their current image.
+# The image of the mounters. With "", they use `image`.
 mounterImage: ""
 imagePullPolicy: IfNotPresent
 # Like `[{name: my-registry}]`.

@@ -87,22 +87,7 @@ async fn first_session(users: &Users) -> Result<Client, Error> {
     Err(refusal)
 }
 
-async fn too_old(client: &Client) -> String {
-    let level = Feature::Puts.level();
-    // Not each credential may see the versions.
-    let versions = async { Some(client.mon()?.admin().status().await.ok()?.versions) }.await.unwrap_or_default();
-    let old = versions.into_iter().filter(|it| it.version.as_ref().is_none_or(|it| it.feature_level < level));
-    let names = Some(Vec::from_iter(old.map(|it| it.daemon)).join(", ")).filter(|it| !it.is_empty());
-    format!(
-        "the gateway needs feature level {level}: update {}",
-        names.as_deref().unwrap_or("the older daemons in `pando status`")
-    )
-}
-
 async fn check_cluster(client: &Client, root: &Path) -> Result<(), Error> {
-    if !client.map().supports(Feature::Puts) {
-        return Err(Error::explained(Errno::EOPNOTSUPP, too_old(client).await));
-    }
     let cure = "the buckets need a directory whose path has no symlink: make it with `pando mkdir -p`";
     match client.refusing_symlinks()?.open_dir(root).await {
         Err(error) if matches!(error.errno(), Errno::ENOENT | Errno::ENOTDIR | Errno::ELOOP) => {
@@ -131,7 +116,7 @@ impl Gateway {
     /// Reads the keys, checks the cluster, and listens.
     ///
     /// # Errors
-    /// The address needs TLS, no key works, the address is in use, the directory is missing, or a daemon is too old.
+    /// The address needs TLS, no key works, the address is in use, or the directory is missing.
     pub async fn start(options: Options) -> Result<Self, Error> {
         check_encryption(&options)?;
         let users = Users::new(options.keys, options.cluster, options.anonymous)

@@ -39,9 +39,6 @@ async fn status(session: &Session, rank: &mon::Rank) -> Result<GetCacheStatusRes
     let answer = client.get_cache_status(GetCacheStatusRequest {});
     let problem = match tokio::time::timeout(session.call_limit(), answer).await {
         Ok(Ok(status)) => return Ok(status.into_inner()),
-        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-            "its version is older and cannot show the cache".to_owned()
-        }
         Ok(Err(status)) => Error::from(status).message,
         Err(_) => "no answer in time".to_owned(),
     };

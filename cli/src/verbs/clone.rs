@@ -34,8 +34,7 @@ pub async fn run(session: &Session, client: &Client, args: &CloneArgs) -> Result
         let report = Report::new(session.json, false);
         let progress = &report.progress;
         let outcome = client.finish_clone_and_count(clone, || progress.add_done(0)).await;
-        // Older ranks do not say what is shared.
-        let was_needless = matches!(outcome, Ok(0)) && args.to.is_none() && client.map().supports(Feature::WholePaths);
+        let was_needless = matches!(outcome, Ok(0)) && args.to.is_none();
         report.finish("finished", outcome.map(drop).map_err(Failure::from))?;
         if was_needless {
             eprintln!("pando: warning: {} shares nothing: it is no clone, or was finished before", text_of(clone));

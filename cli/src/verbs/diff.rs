@@ -23,7 +23,7 @@ pub async fn run(session: &Session, args: DiffArgs) -> Result<(), Failure> {
 /// Compares a clone with its source. If that was a snapshot which has ended, its directory stands for it.
 async fn diff_with_source(session: &Session, client: &Client, dir: PathBuf) -> Result<(), Failure> {
     let clone = subtrees::without_links(client, &dir).await?;
-    let clones = if client.map().supports(Feature::Workspaces) { client.clones(&clone).await? } else { Vec::new() };
+    let clones = client.clones(&clone).await?;
     let source = clones.into_iter().find(|found| found.path == clone).and_then(|found| found.source);
     let Some(mut source) = source else {
         let dir = text_of(&dir);

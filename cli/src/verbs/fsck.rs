@@ -79,7 +79,6 @@ async fn check_and_repair(
     if (is_clean || is_repaired)
         && !args.allow_holes
         && newest.has_unchecked_loss()
-        && newest.supports(Feature::Repairs)
     {
         let event = if is_clean { CheckEvent::Clean } else { CheckEvent::Marked };
         session.admin()?.report_check(report.loss_number, event).await?;

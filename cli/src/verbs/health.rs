@@ -13,27 +13,14 @@ const UNHEALTHY: u8 = 1;
 
 pub async fn run(session: &Session) -> Result<(), Failure> {
     let health = match session.admin()?.status().await {
-        Ok(status) => of(&status),
+        Ok(status) => status.health.unwrap_or_default(),
         Err(error) => {
             let problem = format!("the mons at {} give no status: {}", session.mons(), error.message);
             // A refused credential says nothing about the cluster.
             let state = if error.reason == Reason::InvalidRequest { "Unknown" } else { "Not healthy" };
-            Health { verdict: format!("{state}: {problem}."), ..with_problems(vec![problem]) }
+            Health { verdict: format!("{state}: {problem}."), problems: vec![problem], ..Health::default() }
         }
     };
     output::line(if session.json { json!(health).to_string() } else { health.verdict })?;
     if health.is_healthy { Ok(()) } else { Err(Failure::Printed(UNHEALTHY)) }
-}
-
-/// Returns the verdict in a status. Older mons send only warnings, and know nothing of waits.
-pub fn of(status: &GetStatusResponse) -> Health {
-    status.health.clone().unwrap_or_else(|| with_problems(status.warnings.clone()))
-}
-
-fn with_problems(problems: Vec<String>) -> Health {
-    let verdict = match problems.first() {
-        Some(first) => format!("Not healthy: {first}."),
-        None => "No warnings, but these mons are too old to know whether requests wait.".to_owned(),
-    };
-    Health { is_healthy: problems.is_empty(), verdict, problems, notes: Vec::new() }
 }

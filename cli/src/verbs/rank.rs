@@ -74,7 +74,7 @@ async fn ls(session: &Session) -> Result<(), Failure> {
     for subtree in admin.list_subtrees().await? {
         *owned.entry(subtree.owner).or_default() += 1;
     }
-    let loads = subtree::loads(session).await?;
+    let loads = session.admin()?.list_loads().await?;
     let mut rows = Vec::new();
     for rank in ranks {
         let subtrees = owned.get(&rank.rank).copied().unwrap_or_default();

@@ -35,9 +35,7 @@ pub async fn run(session: &Session, command: ScrubCommand) -> Result<(), Failure
 }
 
 async fn report(session: &Session) -> Result<ScrubReport, Failure> {
-    let older =
-        || Failure::Local("these mons are of an older version, which has no scrub: update the cluster".to_owned());
-    session.admin()?.status().await?.scrub.ok_or_else(older)
+    Ok(session.admin()?.status().await?.scrub.unwrap_or_default())
 }
 
 async fn wait_for_end(session: &Session) -> Result<ScrubReport, Failure> {

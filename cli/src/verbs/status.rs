@@ -67,7 +67,7 @@ fn json_line(status: &GetStatusResponse, replicas: u32) -> Result<(), Failure> {
         "pgs_to_upload": status.pgs_to_upload,
         "bucket_reads": status.bucket_reports.iter().map(|report| report.reads).sum::<u64>(),
         "bucket_writes": status.bucket_reports.iter().map(|report| report.writes).sum::<u64>(),
-        "health": health::of(status),
+        "health": status.health,
         "scrub": status.scrub.as_ref().map(scrub::to_json),
         "pools": status.pools.iter().map(|pool| json!({"name": pool.name, "seconds_until_full": pool.seconds_until_full})).collect::<Vec<_>>(),
         "jobs": status.jobs.iter().map(job_json).collect::<Vec<_>>(),
@@ -186,7 +186,7 @@ fn text(session: &Session, status: &GetStatusResponse, replicas: u32) -> Result<
         rows.push(("expiry", format!("and {more} more: see `pando expiry ls`")));
     }
     rows.extend(status.jobs.iter().map(|job| ("job", describe_job(job))));
-    let health = health::of(status);
+    let health = status.health.clone().unwrap_or_default();
     output::line(&health.verdict)?;
     rows.iter().try_for_each(|(word, value)| output::line(format!("{word:<9} {value}")))?;
     status.warnings.iter().try_for_each(|warning| output::line(format!("warning   {warning}")))?;

@@ -136,15 +136,6 @@ fn done(session: &Session, subtree: SubtreeId, epoch: Epoch) -> Result<(), Failu
     session.confirm(json!({"subtree": subtree.0, "map_epoch": epoch.0}))
 }
 
-/// Returns the latest load of the ranks. It is empty if the mon is too old for this call.
-pub async fn loads(session: &Session) -> Result<Vec<mon::RankLoadOf>, Failure> {
-    match session.admin()?.list_loads().await {
-        Ok(loads) => Ok(loads),
-        Err(Error { reason: Reason::InvalidRequest, .. }) => Ok(Vec::new()),
-        Err(error) => Err(error.into()),
-    }
-}
-
 /// Returns the load of subtrees, as their owners have reported it.
 pub fn by_subtree(subtrees: &[mon::Subtree], loads: &[mon::RankLoadOf]) -> BTreeMap<u64, mon::SubtreeLoad> {
     let owners: BTreeMap<u64, u32> = subtrees.iter().map(|subtree| (subtree.id, subtree.owner)).collect();
@@ -158,7 +149,7 @@ pub fn by_subtree(subtrees: &[mon::Subtree], loads: &[mon::RankLoadOf]) -> BTree
 
 async fn ls(session: &Session) -> Result<(), Failure> {
     let subtrees = session.admin()?.list_subtrees().await?;
-    let loads = by_subtree(&subtrees, &loads(session).await?);
+    let loads = by_subtree(&subtrees, &session.admin()?.list_loads().await?);
     let mut rows = Vec::new();
     for (depth, subtree) in as_tree(&subtrees) {
         let load = loads.get(&subtree.id);

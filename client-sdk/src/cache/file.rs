@@ -123,7 +123,7 @@ impl Inode<'_> {
     /// Creates a file without a name in this directory, as `O_TMPFILE` does, and opens it for reads and writes. With
     /// `is_linkable`, [`create_link`](Self::create_link) may give it a name.
     ///
-    /// Errors: EACCES, ENFILE, ENOSPC; EOPNOTSUPP if a daemon is too old.
+    /// Errors: EACCES, ENFILE, ENOSPC.
     pub async fn create_unnamed(&self, mode: u32, is_linkable: bool) -> Result<(CachedFile, Metadata)> {
         self.cache.lock().check_open_limit(Ino(0))?;
         let mut options = reopen_options(true);

@@ -61,10 +61,6 @@ pub(super) struct Log {
     sent: usize,
     /// The number of released entries that were sent on any stream. The rank may have run them.
     ever_sent: usize,
-    /// All ranks accept amended entries (R93), and entries that have overtaken others.
-    pub is_compact: bool,
-    /// All ranks also accept the creation of a file with its later changes.
-    pub amends_creations: bool,
     /// A held entry may have become able to overtake others.
     has_new_overtakers: bool,
     /// The entries that reserve objects, and are not durable.

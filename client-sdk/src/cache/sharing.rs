@@ -31,9 +31,6 @@ impl Inode<'_> {
     /// Finds `.snapshots` in this directory, if it has snapshots. No lease covers the answer.
     pub async fn snapshots(&self) -> Result<Option<(Metadata, SnapshotPath)>> {
         let client = self.cache.client().with_caller(self.caller.clone());
-        if !client.map().supports(Feature::Snapshots) {
-            return Ok(None);
-        }
         let subtree = self.cache.prepare_request(&[self.ino], RequestKind::Read).await?;
         let path = Checked::default().relative_to(Base { ino: self.ino.0, subtree }).join(DIRECTORY.as_bytes());
         match client.stat_with_path(&path, false).await {
@@ -46,7 +43,6 @@ impl Inode<'_> {
     ///
     /// Errors: EOPNOTSUPP if the file is inline, shares its own content, or is open for writing.
     pub async fn lend(&self) -> Result<Loan> {
-        self.cache.client().require(Feature::Snapshots)?;
         let request = LendRequest { caller: Some(self.caller.clone()), target: Some(by_ino(self.ino.0)) };
         match self.cache.run_at_rank(&[self.ino], Op::Lend(request)).await? {
             Answer::Lend(answer) => Ok(Loan { objects: answer.objects, size: answer.size }),

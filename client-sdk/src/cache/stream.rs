@@ -76,8 +76,6 @@ pub(super) struct Stream {
     acquires: Vec<OpenAcquire>,
     /// The files whose bodies these requests ask for.
     awaited_bodies: BTreeSet<Ino>,
-    /// The rank recalls no lease for a guess (R92).
-    pub knows_guesses: bool,
     /// The size of the rounds of guesses.
     pub pace: Pace,
     /// The time of the last request for a lease.
@@ -179,7 +177,7 @@ impl Stream {
 
     /// Returns true if a guess can leave now, and the rank is not about to recall all leases.
     pub fn takes_guesses(&self, now: Duration) -> bool {
-        self.knows_guesses && self.is_attached && !self.is_detached && now >= self.ending_until
+        self.is_attached && !self.is_detached && now >= self.ending_until
     }
 
     pub fn open_guesses(&self) -> usize {

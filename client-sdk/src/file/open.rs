@@ -223,9 +223,6 @@ impl OpenFile {
     /// Returns `None` if a new owner has deleted the inode before it knew of the handle, and the open has changed
     /// nothing that a path shows (R19).
     async fn open_once(client: &Client, path: &Checked, options: &OpenOptions) -> Result<Option<(Self, SubtreeId)>> {
-        if options.unnamed {
-            client.require(Feature::UnnamedFiles).map_err(|error| error.at(path.original()))?;
-        }
         let flags = options.flags();
         let session = client.session();
         session.announce_handles(client.deadline()).await.map_err(|error| Error::from(error).at(path.original()))?;

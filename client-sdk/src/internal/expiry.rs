@@ -23,9 +23,8 @@ const MAY_LIST: u32 = 5;
 
 /// Returns the rule of a directory, and the facts that concern it.
 ///
-/// Errors: ENOENT, ENOTDIR, EACCES; EOPNOTSUPP if a daemon is too old.
+/// Errors: ENOENT, ENOTDIR, EACCES.
 pub async fn read(client: &Client, dir: &Path) -> Result<GetExpiryResponse> {
-    client.require(Feature::Expiry)?;
     let path = &path::check(dir)?;
     call!(client, path, GetExpiry, request!(client, path, GetExpiryRequest {}))
 }
@@ -35,7 +34,6 @@ pub async fn read(client: &Client, dir: &Path) -> Result<GetExpiryResponse> {
 /// Errors: as [`read`]; EPERM unless the user owns the directory; EINVAL for a rule beyond the limits; EBUSY or EDQUOT if
 /// no further subtree is allowed.
 pub async fn change(client: &Client, dir: &Path, change: SetExpiryRequest) -> Result<Option<Expiry>> {
-    client.require(Feature::Expiry)?;
     let path = &path::check(dir)?;
     let request = SetExpiryRequest { caller: client.caller(), target: Some(path.target()), ..change };
     Ok(call!(client, path, SetExpiry, Box::new(request))?.expiry)
@@ -72,7 +70,7 @@ pub async fn preview(client: &Client, state: &GetExpiryResponse, rule: Option<&E
     if let Some(rule) = rule {
         return run_pass(client, rule, (subtree, Ino(state.ino)), &state.spared_subtrees, state.now).await;
     }
-    let map = client.mons_for(Feature::Expiry)?.get_map(Epoch(0)).await?;
+    let map = client.mons_for_root()?.get_map(Epoch(0)).await?;
     let parent = map.subtrees.get(&subtree).and_then(|it| it.parent).filter(|_parent| state.expiry.is_some());
     let above = parent.and_then(|parent| rule_over(&map, parent));
     let Some((top, rule)) = above.filter(|(_, rule)| obstacle(&map, subtree, rule).is_none()) else {

@@ -103,14 +103,12 @@ impl Node {
 
     /// Gives this name a file that loses another one in the same change (R150).
     pub async fn put_moved(&self, source: MovedFile, options: &PutOptions) -> Result<Metadata> {
-        self.client.require(Feature::WholePuts)?;
         self.client.send_put(&self.path, Content::Moved(source), options).await
     }
 
     /// Removes this name if a condition holds, and up to so many implicit parents that it leaves empty (R149).
     pub async fn remove_with_parents(&self, is_dir: bool, condition: Condition, parents: usize) -> Result<()> {
         let Dir { client, path, .. } = &self.0;
-        client.require(Feature::Puts)?;
         let remover = client.remover();
         let condition = Some(condition.into());
         let parents = parents.try_into().unwrap_or(u32::MAX);
@@ -144,9 +142,8 @@ impl Node {
     /// directory. The `files` of the later snapshot count as changed.
     pub async fn changes_against(&self, other: &Self, files: Vec<u64>) -> Result<Changes> {
         let [own, of_other] = [self, other].map(|dir| dir.path.target());
-        let is_possible = own.base == of_other.base && self.client.map().supports(Feature::ChangeLists);
         let (later, since) = match own.in_snapshot().zip(of_other.in_snapshot()) {
-            Some(((one, _), (another, _))) if is_possible => {
+            Some(((one, _), (another, _))) if own.base == of_other.base => {
                 (if one < another { other } else { self }, one.min(another))
             }
             _ => return Ok(Changes::default()),

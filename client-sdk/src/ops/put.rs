@@ -72,7 +72,7 @@ impl Client {
     /// the group, if the user may write the earlier file.
     ///
     /// Errors: as [`write`](Self::write); those of [`Condition`]; EACCES if the user may neither read nor write an earlier
-    /// file of somebody else; EOPNOTSUPP if a daemon is too old.
+    /// file of somebody else.
     pub async fn put(&self, path: impl AsRef<Path>, contents: Bytes, options: &PutOptions) -> Result<Metadata> {
         let path = path.as_ref();
         if contents.len() as u64 <= self.expected_inline_limit(path)? {
@@ -97,7 +97,6 @@ impl Client {
     ///
     /// Errors: as [`put`](Self::put).
     pub async fn begin_put(&self, dir: impl AsRef<Path>, size_hint: u64) -> Result<File> {
-        self.require(Feature::Puts)?;
         let mut options = OpenOptions::new();
         options.read(true).write(true).unnamed(true).mode(FILE_MODE).size_hint(size_hint);
         options.open(self, dir).await
@@ -135,9 +134,8 @@ impl Client {
 
     /// Removes a file if a condition holds.
     ///
-    /// Errors: as [`remove_file`](Self::remove_file); those of [`Condition`]; EOPNOTSUPP if a daemon is too old.
+    /// Errors: as [`remove_file`](Self::remove_file); those of [`Condition`].
     pub async fn remove_file_if(&self, path: impl AsRef<Path>, condition: Condition) -> Result<()> {
-        self.require(Feature::Puts)?;
         let path = &path::check(path.as_ref())?;
         let condition = Some(condition.into());
         let request = request!(self, path, UnlinkRequest { remover: self.remover(), condition, ..Default::default() });
@@ -146,9 +144,8 @@ impl Client {
 
     /// Removes an empty directory if a condition holds.
     ///
-    /// Errors: as [`remove_dir`](Self::remove_dir); those of [`Condition`]; EOPNOTSUPP if a daemon is too old.
+    /// Errors: as [`remove_dir`](Self::remove_dir); those of [`Condition`].
     pub async fn remove_dir_if(&self, path: impl AsRef<Path>, condition: Condition) -> Result<()> {
-        self.require(Feature::Puts)?;
         let path = &path::check(path.as_ref())?;
         let condition = Some(condition.into());
         let request = request!(self, path, RmdirRequest { remover: self.remover(), condition, ..Default::default() });
@@ -202,25 +199,13 @@ impl Client {
     }
 
     pub(crate) async fn send_put(&self, path: &Checked, content: Content, options: &PutOptions) -> Result<Metadata> {
-        self.require(Feature::Puts)?;
         let PutOptions { digest, xattrs, condition, parents, .. } = options.clone();
         let is_dir = matches!(content, Content::Directory(_));
         let mode = options.mode.unwrap_or(if is_dir { DIR_MODE } else { FILE_MODE });
         let umask = if is_dir && options.is_private { PRIVATE_UMASK } else { 0 };
         let content = Some(content);
         let request = request!(self, path, PutFileRequest { mode, umask, content, digest, xattrs, condition, parents });
-        let mut for_old_rank = None;
-        if parents > 0 && condition.is_none_or(|it| !it.exists) && !self.map().supports(Feature::WholePuts) {
-            for_old_rank = Some(request.clone());
-        }
-        let answer = match (call!(self, path, PutFile, Box::new(request)), for_old_rank) {
-            (Err(error), Some(request)) if error.errno() == Errno::ENOENT => {
-                Box::pin(make_parent(self, path, parents)).await?;
-                call!(self, path, PutFile, Box::new(request))
-            }
-            (answer, _) => answer,
-        };
-        Metadata::from_proto(answer?.attr)
+        Metadata::from_proto(call!(self, path, PutFile, Box::new(request))?.attr)
     }
 }
 
@@ -235,15 +220,6 @@ async fn find_predecessor(client: &Client, path: &Path) -> Result<Option<Predece
     }
     Predecessor::check_reader(client, path, &found).await?;
     Ok(Some(Predecessor::read(client, path, &found).await?.only_permissions().without_privileges()))
-}
-
-/// Makes the missing parents of a path one by one, because a rank of release 0.5 does not.
-async fn make_parent(client: &Client, path: &Checked, parents: u32) -> Result<()> {
-    let options = PutOptions { parents: parents - 1, ..PutOptions::default() };
-    match client.put_dir_at(&path.split()?.0, &options.digest(Digest::IMPLICIT).condition(Condition::ABSENT)).await {
-        Err(error) if error.errno() != Errno::EEXIST => Err(error),
-        _ => Ok(()),
-    }
 }
 
 /// Begins a put in the deepest directory above a path that exists, among those that the put may need.

@@ -129,14 +129,13 @@ impl Client {
 
     /// Reads like [`read_range_with`](Self::read_range_with). The same request brings an extended attribute in `user.`.
     ///
-    /// Errors: as [`read`](Self::read); EOPNOTSUPP if a daemon is too old.
+    /// Errors: as [`read`](Self::read).
     pub async fn read_range_and_xattr(
         &self,
         path: impl AsRef<Path>,
         choose: impl Fn(u64) -> Range<u64> + Send + Sync,
         xattr: &[u8],
     ) -> Result<FilePart> {
-        self.require(pando_cluster_map::Feature::Puts)?;
         self.read_part(&path::check(path.as_ref())?, false, &choose, xattr).await
     }
 

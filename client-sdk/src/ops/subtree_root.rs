@@ -28,14 +28,13 @@ fn subtree_with_root(map: &ClusterMap, root: Ino) -> Option<SubtreeId> {
 }
 
 impl Client {
-    /// Returns the mons, for a change that needs an administrator and a feature of the cluster.
-    pub(crate) fn mons_for(&self, feature: Feature) -> Result<&MonClient> {
+    /// Returns the mons, for a change that needs an administrator.
+    pub(crate) fn mons_for_root(&self) -> Result<&MonClient> {
         let uid = uid_of(self);
         if uid != 0 {
             let text = format!("only root may change this, and the call acts as user {uid}: ask an administrator");
             return Err(Error::with_message(Errno::EPERM, text));
         }
-        self.require(feature)?;
         self.mon().ok_or_else(|| Error::posix(Errno::EOPNOTSUPP))
     }
 

@@ -141,10 +141,6 @@ impl QuotaChange {
 
 impl Client {
     pub(super) async fn get_usage(&self, path: &Checked, request: GetUsageRequest) -> Result<GetUsageResponse> {
-        // An older rank does not know the request. Nothing is counted there.
-        if !self.map().supports(Feature::Quotas) {
-            return self.access_at(path, 0).await.map(|()| GetUsageResponse::default());
-        }
         let request = request!(self, path, GetUsageRequest { ..request });
         match call!(self, path, GetUsage, request) {
             // Nothing is counted in a snapshot either.
@@ -242,13 +238,9 @@ impl Client {
     /// Errors: ENOENT, ENOTDIR, EPERM, EACCES; EBUSY if the cluster has `max_subtrees` subtrees that it needs.
     pub async fn set_quota(&self, dir: impl AsRef<Path>, change: QuotaChange) -> Result<()> {
         let QuotaChange { bytes, files, unnamed_bytes, snapshots, snapshot_bytes } = change;
-        let sets_any = |limits: &[Option<u64>]| limits.iter().flatten().any(|limit| *limit > 0);
-        let sets_newer = sets_any(&[unnamed_bytes, snapshots, snapshot_bytes]);
-        if sets_newer {
-            self.require(Feature::TeamLimits)?;
-        }
+        let adds = [bytes, files, unnamed_bytes, snapshots, snapshot_bytes].iter().flatten().any(|limit| *limit > 0);
         let request = SetQuotaRequest { bytes, files, unnamed_bytes, snapshots, snapshot_bytes, ..Default::default() };
-        self.change_quota(dir.as_ref(), sets_newer || sets_any(&[bytes, files]), request).await
+        self.change_quota(dir.as_ref(), adds, request).await
     }
 
     /// Lets the usage of a directory be counted also without a quota, or ends that.
@@ -260,7 +252,7 @@ impl Client {
     }
 
     async fn change_quota(&self, dir: &Path, adds: bool, request: SetQuotaRequest) -> Result<()> {
-        let mons = self.mons_for(Feature::Quotas)?;
+        let mons = self.mons_for_root()?;
         let Some(subtree) = self.subtree_of_root(mons, dir, adds).await? else { return Ok(()) };
         let epoch = mons.admin().set_quota(SetQuotaRequest { subtree: subtree.0, ..request }).await?;
         self.await_map(epoch).await

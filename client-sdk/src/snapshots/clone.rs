@@ -209,8 +209,6 @@ impl Client {
         let path = to.as_ref();
         let to = &check(path)?;
         let CloneOptions { takes_ownership, indexes_source, lifetime, gives_way, links } = options;
-        let feature = if lifetime.is_some() { Feature::Workspaces } else { Feature::Snapshots };
-        self.require(feature).map_err(|error| error.at(from.original()))?;
         let (found, source) = self.stat_with_path(from, true).await?;
         // The rank refuses the clone of another user's tree, and has the better message.
         let may_clone = takes_ownership || [0, found.uid()].contains(&self.caller().unwrap_or_default().uid);
@@ -282,7 +280,7 @@ impl Client {
     }
 
     /// Copies like [`finish_clone`](Self::finish_clone). Returns the number of files and directories that were still
-    /// shared. Ranks of release 0.4 report none.
+    /// shared.
     ///
     /// Errors: as [`finish_clone`](Self::finish_clone).
     pub async fn finish_clone_and_count(&self, dir: impl AsRef<Path>, on_file: impl Fn() + Send + Sync) -> Result<u64> {
@@ -292,7 +290,6 @@ impl Client {
     /// Copies what a tree shares with the snapshots from the number `oldest` on (R152). A directory with an earlier origin
     /// has nothing of these below it.
     pub(super) async fn finish_generations(&self, dir: &Path, oldest: u32, on_file: impl Fn() + Sync) -> Result<u64> {
-        self.require(Feature::Snapshots)?;
         let top = self.open_dir(dir).await?;
         let found = self.stat(top.checked(), false).await?;
         if is_older(&found, oldest) {

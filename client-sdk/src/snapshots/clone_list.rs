@@ -27,7 +27,7 @@ pub enum CloneLifetime {
     For(Duration),
     /// So long after the end of this session. A session also ends if its program is killed.
     AfterSession(Duration),
-    /// So long after the last job that has used the clone as its base. Ranks of release 0.5 count from now on.
+    /// So long after the last job that has used the clone as its base.
     Unused(Duration),
 }
 
@@ -155,7 +155,6 @@ struct Clones<'c> {
 impl<'c> Clones<'c> {
     fn at(client: &'c Client, dir: &Path) -> Result<Self> {
         let dir = check(dir)?;
-        client.require(Feature::Workspaces).map_err(|error| error.at(dir.original()))?;
         Ok(Self { client, dir })
     }
 

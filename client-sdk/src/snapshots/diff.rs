@@ -349,7 +349,7 @@ impl Tree {
         let (_, path) = place.in_snapshot()?;
         let subtree = self.top.checked().start();
         let root = new.checked().replaced_by(by_ino(place.base), subtree);
-        if Ino(new.ino()).is_in_snapshot() || !client.map().supports(Feature::ChangeLists) {
+        if Ino(new.ino()).is_in_snapshot() {
             return None;
         }
         if client.stat(&root.join(path), false).await.ok()?.ino() != new.ino() {

@@ -62,7 +62,7 @@ type Searched = std::result::Result<Vec<(Dir, PathBuf)>, Harmed>;
 
 impl<'a> HarmSearch<'a> {
     pub fn new(client: &'a Client, takes_ownership: bool, wanted: &'a [CloneHarm]) -> Self {
-        let taker = taker_of(&client.summary_request(takes_ownership), client.map().supports(Feature::OwnEntries));
+        let taker = taker_of(&client.summary_request(takes_ownership));
         Self { client, taker, wanted }
     }
 

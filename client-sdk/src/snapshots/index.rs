@@ -39,7 +39,6 @@ impl Client {
 
     /// Returns true if a snapshot has its index. Otherwise the cluster begins it.
     pub(super) async fn request_index(&self, dir: &Checked, name: &str) -> Result<bool> {
-        self.require(Feature::Indexes).map_err(|error| error.at(dir.original()))?;
         let change = Some(Change::Index(name.to_owned()));
         let request = request!(self, dir, ChangeSnapshotRequest { change, is_forced: false });
         Ok(call!(self, dir, ChangeSnapshot, request)?.is_indexed)

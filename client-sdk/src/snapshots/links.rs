@@ -68,9 +68,6 @@ fn as_owner(client: &Client) -> Client {
 
 /// Returns true if it is certain that no file has two names below a directory in a snapshot.
 async fn lacks_links(client: &Client, dir: &Checked, searches_links: bool) -> Result<bool> {
-    if !client.map().supports(Feature::TreeSummaries) {
-        return Ok(false);
-    }
     let request = SummarizeTreeRequest { target: Some(dir.target()), searches_links, ..client.summary_request(false) };
     let summary = call!(client, dir, SummarizeTree, request)?;
     if client.map().supports(Feature::CloneLinks) {
@@ -84,14 +81,13 @@ async fn lacks_links(client: &Client, dir: &Checked, searches_links: bool) -> Re
 async fn await_index(client: &Client, dir: &Checked) -> Result<()> {
     // Unlike `index_snapshot`, a listing needs only the right to read. No name comes after this one.
     let after = Bytes::from(vec![u8::MAX; MAX_NAME_BYTES]);
-    while client.map().supports(Feature::LocalJobs) {
+    loop {
         let request =
             request!(client, dir, ListTreeRequest { after: after.clone(), takes_ownership: true, awaits_index: true });
         if !call!(client, dir, ListTree, request)?.is_indexing {
-            break;
+            return Ok(());
         }
     }
-    Ok(())
 }
 
 /// The entries of one directory that matter, with their paths from the top.

@@ -39,7 +39,7 @@ impl Client {
         let refusal = |errno: Errno, text: String| Error::with_message(errno, text).at(dir.as_os_str().as_bytes());
         let nothing =
             || refusal(Errno::ENOENT, "has neither snapshots nor a schedule: see `pando snapshot ls`".to_owned());
-        let mons = self.mons_for(Feature::SnapshotLocks)?;
+        let mons = self.mons_for_root()?;
         // The mons refuse a user here. Its map has no snapshots, so each later error would mislead it.
         mons.admin().access_list().await?;
         let subtree = self.subtree_of_root(mons, dir, false).await?.ok_or_else(nothing)?;

@@ -188,7 +188,6 @@ impl Client {
     /// Errors: as [`create_snapshot`](Self::create_snapshot).
     pub async fn present_snapshot(&self, dir: impl AsRef<Path>) -> Result<Snapshot> {
         let dir = check(dir.as_ref())?;
-        self.require(Feature::Workspaces).map_err(|error| error.at(dir.original()))?;
         let found = self.change_snapshot(&dir, Change::Present(mds::PresentSnapshot {})).await?;
         found.map(Snapshot::from).ok_or_else(|| Error::protocol("no snapshot"))
     }
@@ -215,7 +214,6 @@ impl Client {
     }
 
     async fn change_snapshot(&self, dir: &Checked, change: Change) -> Result<Option<mds::SnapshotInfo>> {
-        self.require(Feature::Snapshots).map_err(|error| error.at(dir.original()))?;
         let request = request!(self, dir, ChangeSnapshotRequest { change: Some(change), is_forced: false });
         Ok(call!(self, dir, ChangeSnapshot, request)?.created)
     }
@@ -250,12 +248,7 @@ impl Client {
     }
 
     async fn snapshots_at(&self, dir: &Checked, path: PathBuf) -> Result<SnapshotList> {
-        // An older rank does not know the request, and has no snapshots.
-        let found = if self.map().supports(Feature::Snapshots) {
-            call!(self, dir, ListSnapshots, request!(self, dir, ListSnapshotsRequest {}))?
-        } else {
-            self.access_at(dir, 0).await.map(|()| Default::default())?
-        };
+        let found = call!(self, dir, ListSnapshots, request!(self, dir, ListSnapshotsRequest {}))?;
         let schedule = found.schedule.map(|it| {
             SnapshotSchedule::new(Duration::from_secs(it.every_seconds), Duration::from_secs(it.keep_seconds))
         });

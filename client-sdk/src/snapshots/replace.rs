@@ -106,7 +106,6 @@ impl Client {
     /// Errors: as [`create_snapshot`](Self::create_snapshot).
     pub async fn snapshot_for_promotion(&self, base: impl AsRef<Path>) -> Result<Snapshot> {
         let base = check(base.as_ref())?;
-        self.require(Feature::Workspaces).map_err(|error| error.at(base.original()))?;
         self.take_snapshot(&base, CreateSnapshot { is_temporary: true, is_watched: true, ..Default::default() }).await
     }
 
@@ -158,7 +157,7 @@ impl Client {
         let limits = map.quotas_over(subtree).map(|(_, above)| above.quota.snapshots);
         let max = max_generations(limits.filter(|limit| *limit > 0).min());
         let summary = self.await_summary(&check(source)?, BASE_INDEX_WAIT).await?;
-        if !summary.is_indexed && map.supports(Feature::TreeSummaries) {
+        if !summary.is_indexed {
             return Err(Error::with_message(Errno::ETIMEDOUT, "the snapshot of the base has no index yet"));
         }
         match first_to_merge(&summary.copy_costs, max) {
@@ -264,7 +263,6 @@ async fn replace<T, F: Future<Output = Result<T>>>(
     tree: NewTree,
     publish: impl FnOnce(CloneTreeRequest) -> F,
 ) -> Result<T> {
-    client.require(Feature::Workspaces).map_err(|error| error.at(dir.original()))?;
     let refusal = |error| explain(error, tree.advice).at(dir.original());
     let links = match tree.links {
         LinkMode::Keep => Box::pin(Links::find(client, &check(&tree.path)?, false)).await.map_err(refusal)?,

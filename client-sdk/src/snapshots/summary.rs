@@ -18,7 +18,7 @@ impl Client {
     /// file for each.
     ///
     /// The call waits for the index that the first clone of the directory begins, so give it a time limit. It returns 0
-    /// if the user may not read the directory, or if the cluster has daemons of release 0.5.
+    /// if the user may not read the directory.
     ///
     /// Errors: EINVAL for a directory outside of a snapshot; ESTALE if the snapshot ends meanwhile.
     pub async fn count_hard_links(&self, dir: impl AsRef<Path>) -> Result<u64> {
@@ -40,11 +40,8 @@ impl Client {
         }
     }
 
-    /// Asks for the summary of a directory in a snapshot. Older ranks know nothing.
+    /// Asks for the summary of a directory in a snapshot.
     pub(super) async fn summarize(&self, dir: &Checked, takes_ownership: bool) -> Result<SummarizeTreeResponse> {
-        if !self.map().supports(Feature::TreeSummaries) {
-            return Ok(SummarizeTreeResponse::default());
-        }
         let request = SummarizeTreeRequest { target: Some(dir.target()), ..self.summary_request(takes_ownership) };
         call!(self, dir, SummarizeTree, request)
     }
@@ -55,7 +52,7 @@ impl Client {
         let mut pause = MIN_PAUSE;
         loop {
             let summary = self.summarize(dir, false).await?;
-            if summary.is_indexed || began.elapsed() >= limit || !self.map().supports(Feature::TreeSummaries) {
+            if summary.is_indexed || began.elapsed() >= limit {
                 return Ok(summary);
             }
             tokio::time::sleep(pause).await;

@@ -81,7 +81,10 @@ pub async fn set(client: &Client, dir: &Path, keep: Option<Duration>, expires_ea
     if keep.is_some_and(|keep| !(Duration::from_secs(1)..=pando_cluster_map::MAX_TRASH_TIME).contains(&keep)) {
         return Err(Error::with_message(Errno::EINVAL, "a trash keeps deletions for 1 s to 10 years"));
     }
-    let mons = client.mons_for(if expires_early { Feature::LastingTrashes } else { Feature::Trash })?;
+    let mons = client.mons_for_root()?;
+    if expires_early {
+        client.require(Feature::LastingTrashes)?;
+    }
     let Some(subtree) = client.subtree_of_root(mons, dir, keep.is_some()).await? else { return Ok(()) };
     let keep_seconds = Some(keep.map_or(0, |keep| keep.as_secs()));
     let request = SetTrashRequest { subtree: subtree.0, keep_seconds, empties: false, expires_early };
@@ -155,7 +158,7 @@ impl Client {
     /// Errors: ENOENT, ENOTDIR, EPERM, EACCES; EINVAL if the directory only lies in the trash of another one.
     pub async fn empty_trash(&self, dir: impl AsRef<Path>) -> Result<()> {
         let dir = dir.as_ref();
-        let mons = self.mons_for(Feature::Trash)?;
+        let mons = self.mons_for_root()?;
         // The root needs no lookup, which a mount with data that wait for space could refuse (R61).
         let subtree =
             if dir == Path::new("/") { Some(ROOT_SUBTREE) } else { self.subtree_of_root(mons, dir, false).await? };

@@ -56,10 +56,6 @@ pub struct Context {
     pub keeping: Option<Keeping>,
     /// The cluster allows no new ACLs (R101). An entry of a log has succeeded already.
     pub refuses_acls: bool,
-    /// The program of the session is so old that it knows neither ACLs nor snapshots.
-    pub is_old_client: bool,
-    /// A rank of release 0.5 may fill a new clone, so that clone gets the rules of that release (R106).
-    pub has_old_ranks: bool,
     /// The inode whose content the operation shares, as the shell has read it (R106, R109).
     pub source: Option<Arc<InodeRecord>>,
     /// The epoch of the cluster map.

@@ -124,11 +124,6 @@ pub(crate) fn need_spill(view: &mut View<'_>, ino: Ino, inode: &Inode) -> Interr
     }
 }
 
-/// Gives a file objects of its own, if the session could not read shared ones (R106).
-pub(crate) fn check_known_layout(view: &View<'_>, ino: Ino, inode: &Inode) -> OpResult<()> {
-    if view.ctx.is_old_client && shared_objects(inode).is_some() { Err(Interrupt::NeedSpill(ino)) } else { Ok(()) }
-}
-
 /// Changes the layout of an empty inline file to objects. No data move.
 pub(crate) fn use_objects(view: &View<'_>, inode: &mut Inode) {
     inode.home = DataHome::Objects as i32;

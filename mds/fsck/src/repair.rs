@@ -35,8 +35,6 @@ pub fn check_repairable(map: &ClusterMap) -> Result<(), Error> {
             "{away} placement groups are unavailable, and their files may return: start the OSDs that `pando status` \
              names, or give them up with `pando osd lost`"
         )
-    } else if !map.supports(Feature::Repairs) {
-        "a repair needs all daemons to be updated: `pando status` names the older ones".to_owned()
     } else if map.subtrees.keys().any(|id| map.owner(*id).is_none()) {
         "a repair needs a running rank for each subtree: start the pando-mds that `pando status` names".to_owned()
     } else {

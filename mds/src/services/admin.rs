@@ -154,9 +154,6 @@ impl SubtreeService for Subtrees {
         let RepairRequest { subtree, map_epoch, step } = request.into_inner();
         let step = Box::new(step.ok_or_else(|| Error::new(Reason::InvalidRequest, "the request has no step"))?);
         let map = self.0.map.wait_for(Epoch(map_epoch), MAP_WAIT).await?;
-        if !map.supports(pando_cluster_map::Feature::Repairs) {
-            return Err(Error::new(Reason::InUse, "a repair needs all daemons to be updated").into());
-        }
         let handle = self.await_served(SubtreeId(subtree)).await?;
         let _ = handle.address.send(MapChanged(map)).await;
         let response = match ask(&handle.address, |reply| Repair { step, reply }).await?.result {

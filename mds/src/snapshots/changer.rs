@@ -42,15 +42,10 @@ fn never_promoted() -> Error {
 /// Refuses a hold for which a directory must not become a subtree. Only a promoted one gets a snapshot for a reader (R159).
 pub(crate) fn check_hold(
     change: Change,
-    map: &ClusterMap,
     is_root: bool,
     first_after_promotion: u32,
 ) -> Result<Change, Error> {
     match change {
-        Change::Hold(_) if !map.supports(Feature::LocalJobs) => {
-            let text = "this needs all daemons to be updated: `pando status` names the older ones";
-            Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned()))
-        }
         Change::Hold(1..) if !is_root => Err(super::removed()),
         Change::Hold(0) if !is_root && first_after_promotion == 0 => Err(never_promoted()),
         change => Ok(change),
@@ -204,10 +199,7 @@ impl Changer {
                     name: create.name,
                     holder: if create.is_temporary { client.0 } else { 0 },
                     watched_until: if create.is_watched { i64::MAX } else { 0 },
-                    mirror_interval_seconds: match map.supports(Feature::MirrorIntervals) {
-                        true => create.mirror_interval_seconds,
-                        false => 0,
-                    },
+                    mirror_interval_seconds: create.mirror_interval_seconds,
                     client_id: client.0,
                     request,
                     ..Snapshot::default()
@@ -233,11 +225,8 @@ impl Changer {
             Change::Schedule(schedule) => {
                 let schedule = Some(schedule).filter(|schedule| schedule.every_seconds > 0);
                 map.check_schedule_change(subtree, schedule)?;
-                let mut command = SetSchedule { subtree: subtree.0, schedule, ..SetSchedule::default() };
-                if map.supports(Feature::ScheduleReports) {
-                    command.now = cutter.clock.wall_nanos();
-                    command.author.clone_from(&self.author);
-                }
+                let (now, author) = (cutter.clock.wall_nanos(), self.author.clone());
+                let command = SetSchedule { subtree: subtree.0, schedule, now, author };
                 mons.change_snapshots(MapChange::Schedule(command)).await?;
             }
         }

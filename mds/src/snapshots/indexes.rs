@@ -116,7 +116,7 @@ impl Indexes {
 
     /// Completes the values that the pool has returned for keys of one shard. An absent inode may be a derived one.
     async fn add_derived(&self, map: &ClusterMap, keys: &[Key], values: &mut [Option<Bytes>]) -> Result<(), Error> {
-        if !map.supports(Feature::Indexes) || map.all_snapshots().next().is_none() {
+        if map.all_snapshots().next().is_none() {
             return Ok(());
         }
         let mut absent = Vec::new();
@@ -152,7 +152,7 @@ impl Indexes {
     pub async fn wait_for(&self, maps: &MapWatch, full_pgs: &FullPgs, origin: &Origin) {
         loop {
             let map = maps.current();
-            let may_come = map.supports(Feature::Indexes) && check_progress(&map, full_pgs).is_ok();
+            let may_come = check_progress(&map, full_pgs).is_ok();
             if !may_come || !matches!(self.request(&map, origin).await, Ok(false)) {
                 return;
             }

@@ -230,7 +230,7 @@ impl Subtree {
             return;
         }
         // R127: a loss voids all ranges, so no lease may cover a derived inode any more.
-        if map.last_loss() != self.view.map.last_loss() && map.supports(Feature::Indexes) && map.last_cut() > 0 {
+        if map.last_loss() != self.view.map.last_loss() && map.last_cut() > 0 {
             let text = "the subtree is opened again after the loss of a placement group";
             self.stop_reason.get_or_insert(Error::new(Reason::Unavailable, text));
         }

@@ -20,7 +20,6 @@ use tokio::sync::Mutex;
 
 use super::map_view::MapView;
 use super::messages::Synchronize;
-use super::reclaims::Reclaims;
 use super::replacements::Replacements;
 use super::writers::Writers;
 use crate::snapshots::{DOWNGRADE_TIME, HOLD_TIME};
@@ -44,7 +43,6 @@ pub(super) enum CutEvent {
 pub(super) struct CutConditions<'a> {
     pub view: &'a MapView,
     pub namespace: &'a Namespace,
-    pub reclaims: &'a Reclaims,
     /// The actor serves no longer, and is about to end.
     pub is_stopped: bool,
     pub has_freeze: bool,
@@ -300,8 +298,7 @@ impl Cuts {
             return None;
         }
         cut.stage = Stage::Answered;
-        let CutConditions { view, namespace, reclaims, .. } = conditions;
-        Some(self.writers.to_fence(&view.map, namespace, reclaims, cut.scope == Scope::All))
+        Some(Ok(self.writers.sessions(&conditions.view.map, cut.scope == Scope::All)))
     }
 
     /// Returns true if an outcome has to wait for the end of the cut. With `must_complete`, it applies a decision.

@@ -47,13 +47,6 @@ impl FillShard {
 }
 
 impl Subtree {
-    /// Returns true if the log of a session would put inodes into an overfull shard, because its client knows no fill
-    /// shards. Such a client has to send requests, for which the rank chooses the shard.
-    pub(super) fn would_overfill(&self, client: ClientId, shard: ShardId) -> bool {
-        let is_older = |session: &pando_cluster_map::Session| !session.supports(Feature::RecordSpread);
-        self.deps.room.survey().overfull.contains(&shard) && self.view.map.sessions.get(&client).is_some_and(is_older)
-    }
-
     /// Gives the namespace the shards for new records. The actor calls this before each change, so that an idle subtree
     /// chooses none.
     pub(super) fn update_placement(&mut self) {

@@ -30,9 +30,9 @@ const CHECK_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// State of the checks.
 #[derive(Debug, Default)]
 pub(super) struct LimitCheck {
-    /// Version of the limits that were checked last, whether the map could hold paths then, and the standing of living
+    /// Version of the limits that were checked last, and the standing of living
     /// children. `None`: they have to be checked.
-    checked: Option<(u64, bool, Standing)>,
+    checked: Option<(u64, Standing)>,
     /// A check or a proposal is under way.
     is_running: bool,
 }
@@ -42,7 +42,7 @@ impl Subtree {
     pub(super) fn check_inherited_limits(&mut self) {
         let Some(version) = self.namespace.limits_version() else { return };
         let version =
-            (version, self.view.map.supports(Feature::WholePaths), self.cuts.replacements.standing_of_children());
+            (version, self.cuts.replacements.standing_of_children());
         if self.limit_check.is_running || self.limit_check.checked == Some(version) {
             return;
         }
@@ -110,8 +110,7 @@ impl Subtree {
     }
 
     fn lacks_path(&self, child: SubtreeId, path: &[u8]) -> bool {
-        self.view.map.supports(Feature::WholePaths)
-            && self.deps.maps.current().subtrees.get(&child).is_some_and(|it| it.parent_dir_path != path)
+        self.deps.maps.current().subtrees.get(&child).is_some_and(|it| it.parent_dir_path != path)
     }
 
     /// A proposal has ended, or the pause after a failure. The map with the new limits causes the next check.

@@ -164,11 +164,6 @@ impl MapView {
         }
     }
 
-    /// Returns true if the program of a session knows neither ACLs nor snapshots.
-    pub fn is_old_client(&self, client: ClientId) -> bool {
-        self.map.supports(Feature::Acls) && self.map.sessions.get(&client).is_some_and(|it| !it.supports(Feature::Acls))
-    }
-
     /// Returns the permit of a job, unless the job may do everything.
     pub fn permit_of_job(&self, job: &Job) -> Option<Rc<Permit>> {
         match &job.identity {

@@ -26,11 +26,6 @@ impl Subtree {
             if placement.home() != DataHome::Objects {
                 return;
             }
-            // R106: such a session would read holes. It gets a copy of the objects when it opens the file.
-            if placement.shared.is_some() && self.view.is_old_client(job.client) {
-                placement.home = DataHome::Unspecified as i32;
-                return;
-            }
             let may_write = written == Some(ino) || !self.cuts.is_holding();
             placement.spared_until = self.view.spared_until(&self.namespace, ino);
             placement.token_epoch = self.view.token().0;

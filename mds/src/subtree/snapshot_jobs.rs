@@ -40,24 +40,12 @@ use crate::snapshots::{self, Changer, Cutter, Reader};
 /// The time for which one attempt of a promotion waits for the index of the new tree.
 const INDEX_WAIT: Duration = Duration::from_secs(2);
 
-fn check_supported(map: &ClusterMap) -> Result<(), Error> {
-    let text = "snapshots need all daemons to be updated: `pando status` names the older ones";
-    if map.supports(Feature::Snapshots) { Ok(()) } else { Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned())) }
-}
-
 /// Starts the sweep of the clones before the first one gets an end (R128).
 async fn allow_ends(deps: &ActorDeps) -> Result<(), Error> {
-    let map = deps.maps.current();
-    check_feature(&map, Feature::Workspaces)?;
-    if !map.has_ending_clones() {
+    if !deps.maps.current().has_ending_clones() {
         deps.backends.mons.change_snapshots(MapChange::AllowEndingClones(true)).await?;
     }
     Ok(())
-}
-
-fn check_feature(map: &ClusterMap, feature: Feature) -> Result<(), Error> {
-    let text = "this needs all daemons to be updated: `pando status` names the older ones";
-    if map.supports(feature) { Ok(()) } else { Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned())) }
 }
 
 /// Refuses a source that has ended since it was read. The sweep relies on the actor's map at the moment of the change
@@ -79,21 +67,19 @@ async fn prepare_clone(
 ) -> Result<Prepared, Error> {
     let (mut source, number) = reader.source_of(request, own).await?;
     let is_draft = request.draft() != DraftKind::Unspecified;
-    if is_draft || request.link_rule() != LinkRule::Unspecified {
-        check_feature(&deps.maps.current(), Feature::CloneLinks)?;
+    if (is_draft || request.link_rule() != LinkRule::Unspecified) && !deps.maps.current().supports(Feature::CloneLinks) {
+        let text = "this needs all daemons to be updated: `pando status` names the older ones";
+        return Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned()));
     }
     // R130: the remains of a replaced tree end like a clone.
     if request.lifetime.is_some() || request.replaces.is_some() || is_draft {
         allow_ends(deps).await?;
     }
     let map = deps.maps.current();
-    if map.supports(Feature::Workspaces) {
-        Arc::make_mut(&mut source).clone_state = Some(Box::new(CloneState { creator, ..CloneState::default() }));
-    }
+    Arc::make_mut(&mut source).clone_state = Some(Box::new(CloneState { creator, ..CloneState::default() }));
     let is_named = map.open_snapshot(number).is_some_and(|it| !it.name.is_empty() || it.watched_until > 0);
     if let Some(origin) = source.origin.as_deref().filter(|_| source.kind() == FileKind::Directory)
         && (is_named || request.replaces.is_some())
-        && map.supports(Feature::Indexes)
         && let Err(error) = deps.indexes.request(&map, origin).await
     {
         // R133: no quota would count the new tree.
@@ -156,11 +142,6 @@ impl ChangeStep {
             // I9: with a snapshot, no deletion in the directory would free space.
             Change::Create(_) if is_full => Err(Error::new(Reason::NoSpace, snapshots::FULL)),
             Change::Present(_) if dir != own.root && is_full => Err(Error::new(Reason::NoSpace, snapshots::FULL)),
-            Change::Present(_) | Change::Create(CreateSnapshot { is_watched: true, .. })
-                if !map.supports(Feature::Workspaces) =>
-            {
-                check_feature(map, Feature::Workspaces).map(|()| Self::Nothing)
-            }
             Change::Index(name) => {
                 let found = map.find_snapshot(own.subtree, name.as_bytes()).filter(|_| dir == own.root);
                 found.cloned().map(Self::Index).ok_or_else(|| snapshots::unknown(name.as_bytes()))
@@ -339,13 +320,11 @@ impl Subtree {
             }
             (_, Some(Reply::Lend(_))) if job.prepared.is_none() => {
                 // A write whose call has failed may still arrive, and would change both files.
-                let writers = self.cuts.writers.to_fence(&self.view.map, &self.namespace, &self.reclaims, true);
+                let writers = self.cuts.writers.sessions(&self.view.map, true);
                 let starts_sweep = self.view.map.snapshots.is_none();
-                let writers = check_supported(&self.deps.maps.current()).and(writers);
                 let cutter = self.cutter();
                 self.prepare(job, async move {
                     let fencing = async {
-                        let writers = writers?;
                         if starts_sweep {
                             cutter.backends.mons.change_snapshots(MapChange::Fence(Default::default())).await?;
                         }
@@ -366,9 +345,8 @@ impl Subtree {
         // R146: the snapshot of a mirror replaces an earlier one, which may be all that keeps the cluster full.
         let is_full = self.deps.full_pgs.is_any_pool_full() && !job.work.asks_for_reserve();
         let is_forced = matches!(job.work.op(), Some(Op::ChangeSnapshot(request)) if request.is_forced);
-        let step = check_supported(&map)
-            .and_then(|()| snapshots::check_change(change, job.client != ClientId(0)))
-            .and_then(|change| snapshots::check_hold(change, &map, dir == self.own.root, first_after_promotion))
+        let step = snapshots::check_change(change, job.client != ClientId(0))
+            .and_then(|change| snapshots::check_hold(change, dir == self.own.root, first_after_promotion))
             .and_then(|change| ChangeStep::of(change, dir, self.own, &map, is_full))
             .and_then(|step| match &step {
                 ChangeStep::Make(Change::Remove(name)) if !is_forced => {

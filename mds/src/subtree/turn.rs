@@ -226,8 +226,6 @@ impl Subtree {
             lock_limit: self.lock_limit(job),
             refuses_acls: matches!(job.work, Work::Operation(Operation { op: Some(Op::SetXattr(_)) }))
                 && !self.deps.maps.current().allows_acls(),
-            is_old_client: self.view.is_old_client(job.client),
-            has_old_ranks: !self.view.map.supports(Feature::OwnEntries),
             keeping: self.view.keeping(self.now, &self.deps.full_pgs),
             source: match &job.prepared {
                 Some(Prepared::Source(inode, _) | Prepared::Lent(inode, _)) => Some(inode.clone()),

@@ -13,8 +13,6 @@ use super::job::Job;
 
 /// Handles that a user may register beyond its limit. These files are open already, and a refusal would not close them.
 const MAX_SURPLUS_HANDLES: usize = 65_536;
-/// An older rank could not even release a lock of a file with more ranges.
-const LOCKS_OF_OLDER_RANKS: usize = 1024;
 
 impl Subtree {
     /// Returns a test for the sessions of the same user. Administrators have no limits, and get none.
@@ -26,9 +24,6 @@ impl Subtree {
 
     pub(super) fn lock_limit(&self, job: &Job) -> Option<LockLimit> {
         let holders = self.namespace.lock_holders(job.locked_inode()?);
-        if !self.view.map.supports(Feature::UserLimits) {
-            return Some(LockLimit { sessions: holders.chain([job.client]).collect(), ranges: LOCKS_OF_OLDER_RANKS });
-        }
         let mut sessions: Vec<_> = holders.chain([job.client]).filter(self.same_user(job.client)?).collect();
         sessions.dedup();
         Some(LockLimit { sessions, ranges: self.view.map.setting_u64(MAX_LOCKS_PER_USER) as usize })

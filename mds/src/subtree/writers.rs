@@ -104,31 +104,6 @@ impl Writers {
         map.sessions.iter().filter(may_write).map(|(client, _)| *client).collect()
     }
 
-    /// Returns the sessions that a fence has to stop, as [`Self::sessions`] does. Fails while a session may write that
-    /// sends no tokens, and so passes a fence (R54).
-    pub fn to_fence(
-        &self,
-        map: &ClusterMap,
-        namespace: &Namespace,
-        reclaims: &Reclaims,
-        is_any: bool,
-    ) -> Result<Vec<ClientId>, Error> {
-        for (client, session) in
-            map.sessions.iter().filter(|(_, it)| !it.is_of_rank() && !it.supports(Feature::TokenExpiry))
-        {
-            if reclaims.contains(*client) {
-                let text = "a client of release 0.2 or older has not named its open files";
-                return Err(Error::new(Reason::Unavailable, text));
-            }
-            if namespace.has_writing_handle(*client, is_any) {
-                let name = &session.description;
-                let text =
-                    format!("{client} ({name}) has a file open for writing, and is too old for snapshots: update it");
-                return Err(Error::explained(Errno::EBUSY, text));
-            }
-        }
-        Ok(self.sessions(map, is_any))
-    }
 }
 
 #[cfg(test)]

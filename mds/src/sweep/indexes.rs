@@ -97,9 +97,6 @@ impl ClusterJob for IndexJob<'_> {
 /// Deletes the indexes that have ended, in all shards. A shard that fails does not stop the others.
 pub(super) async fn delete_ended(sweep: &Sweep, map: &ClusterMap, status: &JobStatus) -> Result<(), Error> {
     let mut outcome = Ok(());
-    if !map.supports(Feature::Indexes) {
-        return outcome;
-    }
     for shard in map.used_shards() {
         let mut pass = IndexSweep::new(shard);
         while let Some(Scan { start, end, limit, .. }) = pass.next_scan() {

@@ -225,8 +225,6 @@ impl AdminClient {
     }
 
     /// Gives new files a pool with at least so many placement groups. Without a number, the OSDs of the cluster decide.
-    ///
-    /// Errors: `IN_USE` while a client of an older version is connected.
     pub async fn grow_data_pool(&self, pg_count: Option<u32>) -> Result<mon::GrowDataPoolResponse, Error> {
         let request = mon::GrowDataPoolRequest { pg_count: pg_count.unwrap_or(0) };
         self.client.call(attempt!(grow_data_pool, request)).await

@@ -7,13 +7,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_cluster_map::{ClusterMap, MapVersion, Session};
+use pando_cluster_map::{ClusterMap, MapVersion, OLDEST_LEVEL, Session};
 use pando_proto::mon::cluster_service_client::ClusterServiceClient;
 use pando_proto::mon::{
     self, RegisterClientRequest, RegisterOsdRequest, RegisterOsdResponse, RegisterRankRequest, RegisterRankResponse,
 };
 use pando_proto::rights::Squash;
-use pando_proto::{ClientId, Epoch, Error, Ino, MAX_MESSAGE_BYTES, OsdId, PgId, Rank, Reason, ShardId, SubtreeId};
+use pando_proto::{ClientId, Epoch, Errno, Error, Ino, MAX_MESSAGE_BYTES, OsdId, PgId, Rank, Reason, ShardId, SubtreeId};
 use pando_rpc::Net;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -234,7 +234,7 @@ impl MonClient {
     ///
     /// The client must call [`announce_handles`](Self::announce_handles) before it opens a file. Until then, no owner
     /// waits for reclaims of the session (R19). With `wants_reduced_map`, the map and those that a [watch](Self::watch)
-    /// from it brings are reduced (R70). Mons of older releases send whole maps.
+    /// from it brings are reduced (R70).
     ///
     /// Errors: as [`register_client`](Self::register_client).
     pub async fn register_with_nonce(
@@ -305,6 +305,12 @@ impl MonClient {
     async fn register_session(&self, request: RegisterClientRequest) -> Result<(ClientId, Arc<ClusterMap>), Error> {
         let response = self.call(attempt!(register_client, request)).await?;
         let map = ClusterMap::from_proto_field(response.map.as_ref())?;
+        // R56: mons of this release would have let the request wait.
+        if map.feature_level < OLDEST_LEVEL || request.of_rank.is_some() && map.awaits_update() {
+            let _ = self.end_session(ClientId(response.client_id), false).await;
+            let text = "the cluster has programs from before release 0.6: update its daemons, beginning with the mons";
+            return Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned()));
+        }
         // A caller of `Client::mon` may register further sessions. Only the first one opens files.
         self.0.registration.lock().get_or_insert(request);
         self.0.is_read_only.get_or_init(|| response.is_read_only);

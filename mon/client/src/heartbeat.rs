@@ -254,9 +254,6 @@ impl HeartbeatTask {
                 request.activity = activity;
                 request.scrub = scrub;
                 request.disk = Some(disk);
-                // Older mons know only these two fields.
-                request.total_bytes = disk.total_bytes;
-                request.used_bytes = disk.used_bytes;
                 request.waits.insert(0, Awaited::Disk.to_proto(disk_wait));
             }
             Report::Load { load, .. } => {

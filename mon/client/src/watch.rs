@@ -118,7 +118,6 @@ async fn follow(
     // The mons that have refused the credential since the last map, and those whose handshakes have failed.
     let mut refusing = BTreeSet::new();
     let mut failed_handshakes = BTreeSet::new();
-    // A mon of an older release sends whole maps nevertheless.
     let reduced_for = sender.borrow().reduced_for.map_or(0, |client| client.0);
     loop {
         let (address, channel) = client.targets().current();

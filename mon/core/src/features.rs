@@ -1,11 +1,15 @@
 //! Feature levels: the commands and fields that daemons may use, although some were updated later than others (R56).
 
+use pando_proto::ClientId;
+
 use crate::map::{ClusterMap, Session};
 
 /// The highest feature level that this program supports.
 pub const FEATURE_LEVEL: u32 = 5;
+/// The level of the oldest programs that can work with this one. Only the mons know lower ones, because they replay old logs.
+pub const OLDEST_LEVEL: u32 = 4;
 
-/// A change of the protocols that older daemons do not know.
+/// A change of the map's commands, or of the protocols, that older daemons do not know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     /// OSDs refuse the late object writes of a fenced session.
@@ -20,8 +24,6 @@ pub enum Feature {
     BoundedLineage,
     /// Requests for objects carry tokens, which expire (R55).
     TokenExpiry,
-    /// Ranks know the field `is_privileged` of callers (R62).
-    PrivilegedCallers,
     /// OSDs compare and repair their copies (R65).
     Scrub,
     /// Shares follow the capacities, moves run a few at a time, primaries spread again, and data pools can be added (R66).
@@ -30,30 +32,16 @@ pub enum Feature {
     Credentials,
     /// The map does not remember a transaction whose subtrees have all been merged (R18).
     MergedParticipants,
-    /// Placement groups have a journal, and syncs and scrubs store their progress (R78, R79).
-    Journal,
     /// Copies that share a host move to other hosts (R80).
     HostSpread,
-    /// The map has the paths of the data directories of the OSDs (R81).
-    Locations,
     /// An administrator can choose any OSD for a placement group that has lost its members, whatever it holds (R26).
     AnyOverride,
     /// Ranks choose shards by the free space of disks, and the metadata pool can grow (R82).
     RecordSpread,
     /// Each user has limits for sessions, locks and open files, and sessions know when their credentials are due (R88).
     UserLimits,
-    /// Ranks know which files run as programs (R89).
-    RunningPrograms,
-    /// Ranks recall no lease for a guess (R92).
-    Guesses,
-    /// Ranks accept logs whose entries carry later changes (R93), or have overtaken each other (R41).
-    CompactLogs,
-    /// OSDs take small reads and writes in a stream.
-    ObjectStreams,
     /// Ranks count the usage of directories, and keep quotas (R96, R97).
     Quotas,
-    /// Ranks create files without a name, and link them later (R98).
-    UnnamedFiles,
     /// Ranks keep deletions in a trash, and sweep it (R99, R100).
     Trash,
     /// Ranks and the caches of clients check POSIX ACLs (R101).
@@ -62,38 +50,24 @@ pub enum Feature {
     Snapshots,
     /// Ranks repair the damage that a check has found.
     Repairs,
-    /// Entries of a trash name the program that has removed them.
-    Removers,
     /// An administrator can lock snapshots and schedules.
     SnapshotLocks,
     /// The map knows which schedules make no snapshots.
     ScheduleReports,
     /// Quotas also limit snapshots and files without a name, and one team cannot use up the subtrees.
     TeamLimits,
-    /// Ranks keep the paths of subtrees in the map whole (R124), and say which inodes of a clone are shared.
-    WholePaths,
     /// The map knows the directory that a session has mounted.
     MountedPaths,
     /// Ranks index snapshots, and derive the entries of clones from these indexes (R126, R127).
     Indexes,
     /// Ranks list clones, remove those that have ended, and watch snapshots for changes (R128, R129).
     Workspaces,
-    /// Ranks change the content id of a file before any of its bytes (R110, R136).
-    ContentIds,
     /// An OSD can hold only metadata, or only data (R143).
     Holds,
     /// OSDs compress what they store, and read the compressed tables of a bucket (R144).
     Compression,
-    /// Ranks list the changes between two snapshots, chosen names, and the details of entries (R145).
-    ChangeLists,
-    /// Ranks put new files, keep digests, check conditions, and can refuse all symlinks (R148).
-    Puts,
     /// Files in clones keep the inode numbers of their sources, and no two new inodes have the same lower bits (R151).
     InheritedNumbers,
-    /// A clone has all entries of its maker, and gives a new group no access (R106).
-    OwnEntries,
-    /// Ranks summarize trees from their indexes, and name the snapshots that inodes share (R152, R153).
-    TreeSummaries,
     /// The map knows the clock of the mons (R156).
     NotedTimes,
     /// The snapshots of a mirror have its interval (R146).
@@ -102,10 +76,6 @@ pub enum Feature {
     SparePromotions,
     /// Ranks list whole trees, keep what jobs have shown, and let jobs hold snapshots (R157 to R159).
     LocalJobs,
-    /// In a log, the creation of a file carries its content and later changes (R93).
-    AmendedCreations,
-    /// A put makes the parents of its name, and can move a file. A removal takes empty parents along (R149, R150).
-    WholePuts,
     /// The files of a directory can expire (R164).
     Expiry,
     /// A client whose written data wait for space may decline each recall of an exclusive lease (R61).
@@ -130,49 +100,32 @@ impl Feature {
             | Self::ClientLevels
             | Self::BoundedLineage
             | Self::TokenExpiry
-            | Self::PrivilegedCallers
             | Self::Scrub
             | Self::EvenFilling
             | Self::Credentials
             | Self::MergedParticipants => 1,
-            Self::Journal
-            | Self::HostSpread
-            | Self::Locations
+            Self::HostSpread
             | Self::AnyOverride
             | Self::RecordSpread
             | Self::UserLimits
-            | Self::RunningPrograms
-            | Self::Guesses
-            | Self::CompactLogs
-            | Self::ObjectStreams
             | Self::Quotas
-            | Self::UnnamedFiles
             | Self::Trash
             | Self::Acls
             | Self::Snapshots => 2,
             Self::Repairs
-            | Self::Removers
             | Self::SnapshotLocks
             | Self::ScheduleReports
             | Self::TeamLimits
-            | Self::WholePaths
             | Self::MountedPaths
             | Self::Indexes
             | Self::Workspaces
-            | Self::ContentIds
             | Self::Holds
-            | Self::Compression
-            | Self::ChangeLists
-            | Self::Puts => 3,
+            | Self::Compression => 3,
             Self::InheritedNumbers
-            | Self::OwnEntries
-            | Self::TreeSummaries
             | Self::NotedTimes
             | Self::MirrorIntervals
             | Self::SparePromotions
             | Self::LocalJobs
-            | Self::AmendedCreations
-            | Self::WholePuts
             | Self::Expiry => 4,
             Self::DeclinedRecalls
             | Self::CloneLinks
@@ -194,5 +147,17 @@ impl ClusterMap {
     /// True if all daemons know the feature, so that it may be used.
     pub fn supports(&self, feature: Feature) -> bool {
         self.feature_level >= feature.level()
+    }
+
+    /// Returns the sessions of clients that would misread today's records. A mount keeps the level of its session through a
+    /// hand-over, so the level before the oldest one passes.
+    pub fn outdated_sessions(&self) -> impl Iterator<Item = ClientId> {
+        let outdated = self.sessions.iter().filter(|(_, it)| !it.is_of_rank() && it.feature_level < OLDEST_LEVEL - 1);
+        outdated.map(|(id, _)| *id)
+    }
+
+    /// True until the mons have shut out all programs that are too old. No rank may serve before that.
+    pub fn awaits_update(&self) -> bool {
+        self.feature_level < OLDEST_LEVEL || self.feature_level == OLDEST_LEVEL && self.outdated_sessions().next().is_some()
     }
 }

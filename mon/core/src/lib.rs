@@ -79,7 +79,7 @@ pub use command::{
 };
 pub use convert::MapError;
 pub use data_pools::{MAX_PGS, data_pg_count};
-pub use features::{FEATURE_LEVEL, Feature};
+pub use features::{FEATURE_LEVEL, Feature, OLDEST_LEVEL};
 pub use history::{History, MapVersion};
 pub use holds::PoolKind;
 pub use map::{

@@ -399,15 +399,7 @@ impl Session {
         fn names(path: &[u8]) -> Vec<&[u8]> {
             path.split(|byte| *byte == b'/').filter(|name| !matches!(*name, b"" | b".")).collect()
         }
-        let mounted = if self.mounted_path.is_empty() {
-            // Mounts of release 0.4 have their path only in the description.
-            let paths = self.description.strip_prefix("mount of ").and_then(|rest| rest.split_once(" on "));
-            let Some((source, _)) = paths else { return false };
-            source.as_bytes()
-        } else {
-            &self.mounted_path
-        };
-        names(mounted).starts_with(&names(dir.as_bytes()))
+        !self.mounted_path.is_empty() && names(&self.mounted_path).starts_with(&names(dir.as_bytes()))
     }
 }
 

@@ -56,8 +56,7 @@ impl ClusterMap {
         if let Some(cause) = self.obstacle_of_schedule(subtree, is_full) {
             return Some(ScheduleFailure { delay, cause });
         }
-        // Among daemons of release 0.4, a schedule without a time may be new.
-        let is_overdue = is_later_than(MAX_DELAY) && (due.is_some() || self.supports(Feature::ScheduleReports));
+        let is_overdue = is_later_than(MAX_DELAY);
         let cause = "the rank that owns / has not made the snapshot: see `pando status`, and the log of that rank";
         is_overdue.then(|| ScheduleFailure { delay, cause: cause.to_owned() })
     }

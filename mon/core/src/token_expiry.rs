@@ -58,15 +58,9 @@ impl ClusterMap {
     }
 
     /// Returns a next client id. A tombstone that was written under a map with at most this id refuses only requests
-    /// whose tokens have expired. A client of an older release sends no tokens, and so keeps all later tombstones.
+    /// whose tokens have expired.
     pub fn covered_tombstones(&self) -> u64 {
-        let covered = self.token_expiry.previous.next_client_id;
-        // Tokens expire only after all ranks were updated.
-        let mut clients = self.sessions.iter().filter(|(_, session)| !session.is_of_rank());
-        match clients.find(|(_, session)| !session.supports(Feature::TokenExpiry)) {
-            Some((oldest, _)) => covered.min(oldest.0),
-            None => covered,
-        }
+        self.token_expiry.previous.next_client_id
     }
 }
 

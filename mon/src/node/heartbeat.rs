@@ -26,7 +26,7 @@ impl Node {
             self.map.check_continues(seen, &heartbeat.daemon.to_string())?;
         }
         let up = check_incarnation(&self.map, &heartbeat)?;
-        check_level(&self.map, "daemon", heartbeat.version.feature_level)?;
+        check_level(self.map.feature_level, "daemon", heartbeat.version.feature_level)?;
         leader.versions.report(heartbeat.daemon, heartbeat.incarnation, heartbeat.version.clone());
         let reporter = match heartbeat.daemon {
             Daemon::Osd(osd) => Reporter::Osd(osd),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use pando_cluster_map::{
     AllocateInos, ClusterMap, Command, CommandResult, CommandValue, ConfirmMember, DaemonState, EndSession,
-    EndSessions, Feature, MapVersion, RankDown, RegisterClient, RegisterOsd, RegisterRank,
+    EndSessions, MapVersion, OLDEST_LEVEL, RankDown, RegisterClient, RegisterOsd, RegisterRank,
 };
 use pando_mon_client::Daemon;
 use pando_proto::access::Principal;
@@ -22,7 +22,7 @@ use super::{Answer, callers, subtree, unexpected};
 use crate::input::{Input, ReceivedHeartbeat};
 use crate::mon::Mon;
 use crate::recipient::Recipient;
-use crate::versions::check_level;
+use crate::versions::{check_level, check_updated};
 
 pub(super) struct Cluster(pub(super) Arc<Mon>);
 
@@ -60,20 +60,6 @@ impl Cluster {
     }
 }
 
-/// The disk usage of an older OSD, which reports only these two values.
-fn of_older_osd(daemon: Daemon, total_bytes: u64, used_bytes: u64) -> Option<mon::DiskUsage> {
-    let Daemon::Osd(osd) = daemon else { return None };
-    let writable_bytes = total_bytes.saturating_sub(used_bytes);
-    Some(mon::DiskUsage {
-        total_bytes,
-        used_bytes,
-        held_bytes: used_bytes,
-        writable_bytes,
-        disk_id: u64::from(osd.0),
-        ..mon::DiskUsage::default()
-    })
-}
-
 #[tonic::async_trait]
 impl ClusterService for Cluster {
     async fn register_osd(&self, request: Request<mon::RegisterOsdRequest>) -> Answer<mon::RegisterOsdResponse> {
@@ -82,16 +68,14 @@ impl ClusterService for Cluster {
         let map = self.0.read().await.map_err(|error| self.0.to_status(error))?;
         let is_known = map.osds.values().any(|osd| osd.uuid[..] == request.uuid);
         let holds = if is_known { mon::Holds::All } else { request.holds() };
-        check_level(&map, "pando-osd", request.version.unwrap_or_default().feature_level)?;
+        check_level(map.feature_level, "pando-osd", request.version.unwrap_or_default().feature_level)?;
         if let Some(seen) = request.seen_map.filter(|_| map.exists()) {
             self.check_history(&map, MapVersion::from_proto(seen), &request.uuid)?;
         }
-        // Older mons would not store the paths (R56).
-        let if_supported = |path: String| if map.supports(Feature::Locations) { path } else { String::new() };
         let command = Command::RegisterOsd(RegisterOsd {
             holds: holds.into(),
-            data_dir: if_supported(request.data_dir),
-            mount_point: if_supported(request.mount_point),
+            data_dir: request.data_dir,
+            mount_point: request.mount_point,
             uuid: request.uuid.to_vec(),
             boot_id: request.boot_id.to_vec(),
             address: request.address,
@@ -115,7 +99,8 @@ impl ClusterService for Cluster {
         Principal::check_sender(&request, Rank(request.get_ref().rank))?;
         let request = request.into_inner();
         self.0.check_cluster(&request.cluster_id)?;
-        check_level(&self.0.map.borrow(), "pando-mds", request.version.unwrap_or_default().feature_level)?;
+        check_level(self.0.map.borrow().feature_level, "pando-mds", request.version.unwrap_or_default().feature_level)?;
+        check_updated(&self.0.map.borrow())?;
         let command = Command::RegisterRank(RegisterRank {
             rank: request.rank,
             boot_id: request.boot_id.to_vec(),
@@ -144,6 +129,9 @@ impl ClusterService for Cluster {
         let identity = Principal::of(&request).map_or("", Principal::session_identity).to_owned();
         let recipient = Recipient::of(&request);
         let request = request.into_inner();
+        let feature_level = request.version.unwrap_or_default().feature_level;
+        check_level(OLDEST_LEVEL, "client", feature_level)?;
+        check_updated(&self.0.map.borrow())?;
         let command = Command::RegisterClient(RegisterClient {
             nonce: request.nonce.to_vec(),
             description: request.description,
@@ -155,7 +143,7 @@ impl ClusterService for Cluster {
             credential_expires: credential.expires,
             credential_due: credential.due,
             mounted_path: request.mounted_path.to_vec(),
-            feature_level: request.version.unwrap_or_default().feature_level,
+            feature_level,
         });
         let (CommandValue::Client(client), map) = self.propose_for_map(command).await? else {
             return Err(unexpected().into());
@@ -196,7 +184,7 @@ impl ClusterService for Cluster {
             daemon,
             incarnation: request.incarnation,
             arrived,
-            disk: request.disk.or_else(|| of_older_osd(daemon, request.total_bytes, request.used_bytes)),
+            disk: request.disk,
             scrub: request.scrub,
             load: request.load.map(Box::new),
             store: request.store.map(sanitize_report),

@@ -24,7 +24,7 @@ impl Group {
     /// last recovery (R58).
     fn check_sender(&self, request: &ProposeRequest) -> Result<(), Error> {
         let map = self.0.map.borrow();
-        check_level(&map, "pando-mon", request.feature_level)?;
+        check_level(map.feature_level, "pando-mon", request.feature_level)?;
         if (1..map.history.recovered_at.0).contains(&request.map_epoch) {
             let message = "the data directory of this mon is from before `pando-mon --recover`: stop the mon, remove the \
                  directory, and run `pando mon add`";
@@ -40,7 +40,7 @@ impl RaftService for Group {
         Principal::check_sender(&request, format_args!("mon.{}", request.get_ref().mon_id))?;
         let request = request.into_inner();
         self.0.check_cluster(&request.cluster_id)?;
-        check_level(&self.0.map.borrow(), "pando-mon", request.feature_level)?;
+        check_level(self.0.map.borrow().feature_level, "pando-mon", request.feature_level)?;
         if self.0.channel_to(request.mon_id).is_none() && pando_grammar::address::is_complete(&request.address) {
             // The next message repeats the address.
             let _ = self.0.inputs.try_send(Input::Stranger { mon: request.mon_id, address: request.address });

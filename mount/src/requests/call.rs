@@ -165,8 +165,7 @@ impl Call {
         // With `uid=` or `gid=`, the kernel has checked other numbers, and root must stay the user that it is mapped to.
         caller.is_privileged = rights == Rights::All
             && !options.maps_ids()
-            && found.map_or(!self.is_visible(), |found| found.has_capabilities)
-            && cache.client().map().supports(Feature::PrivilegedCallers);
+            && found.map_or(!self.is_visible(), |found| found.has_capabilities);
         caller
     }
 

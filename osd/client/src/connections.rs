@@ -61,8 +61,6 @@ struct Connection {
 pub(crate) struct ObjectLink {
     connection: Arc<Connection>,
     stamp: ClusterStamp,
-    /// All OSDs of the cluster know the stream for objects.
-    may_stream: bool,
     data: Option<Arc<DataConnections>>,
 }
 
@@ -84,7 +82,7 @@ impl ObjectLink {
         bytes: u64,
         call: impl FnOnce() -> object_request::Call,
     ) -> Option<Result<object_reply::Result, Status>> {
-        if !self.may_stream || bytes > MAX_STREAMED_BYTES {
+        if bytes > MAX_STREAMED_BYTES {
             return None;
         }
         self.connection.objects.call(call, || self.channel()).await
@@ -181,9 +179,8 @@ impl Connections {
     /// Returns the way to an OSD of `map`, for a call about objects.
     pub(crate) fn objects(&self, address: &str, map: &ClusterMap) -> Result<ObjectLink, Error> {
         self.stamp.bind(&map.cluster_id);
-        let may_stream = map.supports(Feature::ObjectStreams);
         let data = self.data.get().cloned();
-        Ok(ObjectLink { connection: self.connection(address, map)?, stamp: self.stamp.clone(), may_stream, data })
+        Ok(ObjectLink { connection: self.connection(address, map)?, stamp: self.stamp.clone(), data })
     }
 
     /// Returns the record stream to an OSD of `map`. A new stream is opened if there is none, or if the last one

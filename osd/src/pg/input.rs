@@ -83,7 +83,7 @@ impl MapView {
 
     /// Returns the limit of a group's journal, which follows the size of its smallest disk (R78).
     fn max_journal_bytes(&self, pg: &Pg) -> u64 {
-        if pg.is_shared || !self.map.supports(Feature::Journal) {
+        if pg.is_shared {
             return 0;
         }
         let disks = pg.members.iter().filter_map(|osd| self.map.osds.get(osd)).map(|osd| osd.total_bytes);

@@ -219,23 +219,14 @@ impl ObjectService for Objects {
         let claim = read_claim(request.object, request.session, request.token, request.map_epoch);
         let call = check::stat(&self.0.view().map, &request);
         match self.run(client.as_ref(), claim, call).await?.0 {
-            Answer::Stat(response) => {
-                if !response.exists && request.token.is_some() && !request.knows_losses {
-                    self.check_no_doubt(check::object(&self.0.map.current(), request.object)?.0, request.object)?;
-                }
-                Ok(Response::new(response))
-            }
+            Answer::Stat(response) => Ok(Response::new(response)),
             _ => Err(mismatch()),
         }
     }
 
     async fn list(&self, request: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
         let (client, request) = parts(request);
-        let page = self.list_objects(client, &request).await?;
-        if request.token.is_some() && !request.knows_losses {
-            self.check_no_doubt(PgId { pool: PoolId(request.pool), index: request.pg_index }, request.after)?;
-        }
-        Ok(Response::new(page))
+        Ok(Response::new(self.list_objects(client, &request).await?))
     }
 
     async fn thin(&self, request: Request<ThinRequest>) -> Result<Response<ThinResponse>, Status> {

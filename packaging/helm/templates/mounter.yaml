@@ -1,53 +1,31 @@
 {{- $plugin := print .Values.kubeletDir "/plugins/" (include "pando.driver" .) -}}
 {{- $image := .Values.mounterImage | default .Values.image -}}
-{{- $isCurrent := true -}}
-{{- $handsOver := true -}}
 {{- $running := lookup "apps/v1" "DaemonSet" .Release.Namespace (print .Release.Name "-mounter") -}}
 {{- if and $running (eq $running.spec.updateStrategy.type "OnDelete") -}}
-{{- /* The mounters of release 0.4 cannot hand over. Their template has no hostPID, and their pods may outlast it. */ -}}
-{{- $status := $running.status -}}
-{{- $handsOver = and $running.spec.template.spec.hostPID (eq (int $status.updatedNumberScheduled) (int $status.currentNumberScheduled)) -}}
-{{- end -}}
-{{- /* Helm 4 waits until all pods have the new template, even with OnDelete. So such an upgrade keeps the template. */ -}}
-{{- if not (or $handsOver .Values.mounterImage) -}}
-{{- $image = (first $running.spec.template.spec.containers).image -}}
-{{- $isCurrent = $running.spec.template.spec.hostPID -}}
+{{- fail "the running mounters cannot hand over their mounts: replace them with the chart of release 0.6 first" -}}
 {{- end -}}
 {{- $cache := .Values.diskCache | default dict -}}
-{{- if and $cache.path (not $isCurrent) -}}
-{{- fail "the mounters of release 0.4 have no disk cache: set `mounterImage` to the new image too" -}}
-{{- end -}}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: {{ .Release.Name }}-mounter
   labels: {{- include "pando.labels" (list . "mounter") | nindent 4 }}
 spec:
-  {{- if $handsOver }}
   # The next mounter starts beside the present one. If it cannot take the mounts over, it fails in this time, and they stay.
   minReadySeconds: 30
   updateStrategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 10%, maxUnavailable: 0}
-  {{- else }}
-  # The mounts of a node end with this pod. So an update takes effect when you delete the pod of a drained node.
-  updateStrategy:
-    type: OnDelete
-  {{- end }}
   selector:
     matchLabels: {{- include "pando.labels" (list . "mounter") | nindent 6 }}
   template:
     metadata:
       labels: {{- include "pando.labels" (list . "mounter") | nindent 8 }}
-      {{- if $isCurrent }}
       annotations: {{- include "pando.lastToGo" . | nindent 8 }}
-      {{- end }}
     spec:
       {{- include "pando.nodePod" . | nindent 6 }}
-      {{- if $isCurrent }}
       # A mount looks at the process that calls it, for example at its groups and its signals.
       hostPID: true
-      {{- end }}
       # The mounts store their changes in this time.
       terminationGracePeriodSeconds: 300
       containers:

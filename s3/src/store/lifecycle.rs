@@ -11,9 +11,6 @@ use crate::error::{Code, Result};
 impl Bucket {
     async fn expiry_state(&self) -> Result<GetExpiryResponse> {
         self.head().await?;
-        if !self.client.map().supports(Feature::Expiry) {
-            return Ok(GetExpiryResponse::default());
-        }
         Ok(expiry::read(&self.client, &self.dir).await?)
     }
 

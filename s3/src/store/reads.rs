@@ -149,12 +149,9 @@ impl Bucket {
 }
 
 impl OpenRange {
-    /// Fails if a mount has written to the file. A rank of release 0.5 also gives it a new tag when it loses its name.
+    /// Fails if a mount has written to the file.
     async fn check_unchanged(&self) -> Result<()> {
-        let now = *self.file.metadata().await?.as_proto();
-        let facts = |it: &Attr| (it.digest, it.size, it.mtime);
-        let is_unchanged = now.tag() == self.opened.tag()
-            || facts(&now) == facts(&self.opened) && (now.ctime == self.opened.ctime || now.nlink != self.opened.nlink);
+        let is_unchanged = self.file.metadata().await?.as_proto().tag() == self.opened.tag();
         if is_unchanged { Ok(()) } else { Err(Error::changing()) }
     }
 }

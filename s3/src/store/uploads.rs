@@ -115,8 +115,7 @@ impl Bucket {
     /// Begins an upload, and returns its id. The ids sort by their times.
     pub async fn begin_upload(&self, key: Key<'_>, mut headers: Headers) -> Result<String> {
         let id = format!("{:016x}{:016x}", now().as_nanos(), rand::random::<u64>());
-        let has_slots = self.client.map().supports(Feature::WholePuts) && !key.is_directory();
-        let key_header = if has_slots { SLOTS_KEY_HEADER } else { KEY_HEADER };
+        let key_header = if key.is_directory() { KEY_HEADER } else { SLOTS_KEY_HEADER };
         headers.set(key_header, utf8_percent_encode(key.0, ESCAPED).to_string());
         let options = headers.to_options(IMPLICIT).condition(Condition::ABSENT);
         let uploads = self.path(&self.own_uploads());

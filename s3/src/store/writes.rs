@@ -175,24 +175,7 @@ impl Bucket {
     /// Removes the file or the empty directory of a key, and the implicit parents that this leaves empty.
     async fn remove_with_parents(&self, key: Key<'_>, condition: Condition) -> pando_client::Result<()> {
         let place = Node::at(&self.client, &self.path(key.0))?;
-        let has_old_ranks = !self.client.map().supports(Feature::WholePuts);
-        place.remove_with_parents(key.is_directory(), condition, key.parents().len()).await?;
-        if has_old_ranks {
-            Box::pin(self.remove_parents_singly(key)).await;
-        }
-        Ok(())
-    }
-
-    /// Removes the implicit parents that a key has left empty, because a rank of release 0.5 does not. One that stays does
-    /// no harm.
-    pub(super) async fn remove_parents_singly(&self, key: Key<'_>) {
-        for dir in key.parents() {
-            // Without the look, each attempt would merge the subtree of a busy directory.
-            let Ok(Some(Attr { digest: Some(IMPLICIT), entries: 0, .. })) = self.stat(dir).await else { return };
-            if self.client.remove_dir_if(self.path(dir), Condition::tagged(IMPLICIT)).await.is_err() {
-                return;
-            }
-        }
+        place.remove_with_parents(key.is_directory(), condition, key.parents().len()).await
     }
 
     /// Turns a directory object into a directory that exists only for the keys below it.

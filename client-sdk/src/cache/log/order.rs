@@ -29,10 +29,10 @@ fn changed_inode(message: &LogEntry) -> Option<Ino> {
 impl Log {
     /// Returns the number of the last entry, if a change can amend it: the entry concerns the same inode, and has not left.
     pub fn carrier_of(&self, message: &LogEntry) -> Option<BatchId> {
-        let ino = changed_inode(message).filter(|_| self.is_compact)?;
+        let ino = changed_inode(message)?;
         let has_unsent = self.ever_sent < self.released.len();
         let last = self.held.back().or(self.released.back().filter(|_| has_unsent))?;
-        let is_creation = self.amends_creations && creates_file(&last.message);
+        let is_creation = creates_file(&last.message);
         let carried = if is_creation { Some(Ino(last.message.new_ino)) } else { changed_inode(&last.message) };
         let fits = match attribute_change(message) {
             Some(request) => request.caller.as_ref().is_none_or(|caller| caller.groups.len() <= MAX_AMENDING_GROUPS),
@@ -68,7 +68,7 @@ impl Log {
     /// Releases the held entries that files need before their data can go to objects, if the entries before them concern
     /// only other inodes. So a small file between two large ones does not put these in series.
     pub(super) fn release_overtakers(&mut self, is_in_flight: impl Fn(Ino) -> bool) {
-        if !self.is_compact || self.held.is_empty() {
+        if self.held.is_empty() {
             return;
         }
         let mut creations_ahead = self.held.iter().filter(|entry| entry.precedes_creation).count();

@@ -151,7 +151,7 @@ impl CacheState {
         self.copy.show(ino);
         let Some(open) = self.open.get_mut(&ino) else { return false };
         open.runs += 1;
-        !is_leased && !open.is_registered_program && self.map.current().supports(Feature::RunningPrograms)
+        !is_leased && !open.is_registered_program
     }
 
     /// Counts the end of a run.
@@ -167,8 +167,7 @@ impl CacheState {
     pub fn unregistered_programs_in(&self, dirs: &[Ino]) -> Vec<Ino> {
         let is_unknown =
             |ino: &Ino| self.open.get(ino).is_some_and(|open| open.runs > 0 && !open.is_registered_program);
-        let is_supported = self.map.current().supports(Feature::RunningPrograms);
-        self.inodes_in(dirs).filter(|ino| is_supported && is_unknown(ino)).collect()
+        self.inodes_in(dirs).filter(is_unknown).collect()
     }
 
     /// Notes a new handle for a program. Returns false if the handle is not needed any more.

@@ -263,8 +263,7 @@ impl CacheState {
         }
         let written = sealed.content.parts.iter().map(|(_, bytes)| bytes.len() as u64).sum();
         let (size, ranges) = (sealed.content.end, sealed.content.bounds());
-        let raises_version = self.map.current().supports(Feature::ContentIds);
-        let report = Action::ObjectsWritten(ObjectsWritten { ino: ino.0, size, written, ranges, raises_version });
+        let report = Action::ObjectsWritten(ObjectsWritten { ino: ino.0, size, written, ranges, raises_version: true });
         if let Err(error) = self.commit_data(ino, 0, report, Place::Report(ino, sealed.reservation)) {
             self.lose_data(ino, &LossReason::Seal(error));
             return None;

@@ -158,14 +158,7 @@ impl CacheState {
             }
             _ if stream.is_detached() => {}
             Event::Attached(position) => self.attached(subtree, position),
-            Event::Renewed(renewed) => {
-                stream.renewed(renewed);
-                // The feature level of a cluster only rises.
-                let map = self.map.current();
-                stream.knows_guesses = map.supports(Feature::Guesses);
-                stream.log.is_compact = map.supports(Feature::CompactLogs);
-                stream.log.amends_creations = map.supports(Feature::AmendedCreations);
-            }
+            Event::Renewed(renewed) => stream.renewed(renewed),
             Event::Grant(grant) => self.receive_grant(subtree, grant),
             Event::Durable(ack) => self.acknowledge(subtree, &ack),
             Event::Recall(recall) => {

@@ -181,10 +181,8 @@ pub(crate) fn replace(
     dir.placed_at = view.now();
     let shown_ctime = job_ctime(&top);
     top.ctime = view.now();
-    if !view.ctx.has_old_ranks {
-        set_job_ctime(&mut top, shown_ctime);
-        dir.first_after_promotion = view.ns.coverage.stamp + 1;
-    }
+    set_job_ctime(&mut top, shown_ctime);
+    dir.first_after_promotion = view.ns.coverage.stamp + 1;
     top.unfilled_ino = number_below(ino, &dir.version.to_be_bytes()).0;
     if let Some(origin) = &mut top.origin {
         origin.clone = ino.0;

@@ -146,7 +146,7 @@ fn change_links(view: &mut View<'_>, change: &LinkChange) -> OpResult<()> {
     let ino = Ino(change.ino);
     let mut inode = (*view.child(ino)?).clone();
     touch(&mut inode, if change.ctime != 0 { change.ctime } else { view.now() });
-    extend_retention(&mut inode, change.retention, view.ctx.keeping.as_ref());
+    extend_retention(&mut inode, change.retention);
     let (old_dir, new_dir) = (Ino(change.old_dir), Ino(change.new_dir));
     let (removal, insertion) = (change.old_dir != 0, change.new_dir != 0);
     if removal && insertion && (is_dir(&inode) || is_primary(&inode, old_dir, &change.old_name)) {

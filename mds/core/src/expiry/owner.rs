@@ -26,17 +26,13 @@ pub fn complete_answer(map: &ClusterMap, namespace: &Namespace, dir: Ino, epoch:
 /// Returns the rule that a request makes of the `present` one. `author` is the name in its credential.
 ///
 /// # Errors
-/// The cluster is too old, or the rule exceeds a limit.
+/// The rule exceeds a limit.
 pub fn new_rule(
     map: &ClusterMap,
     present: Option<&Expiry>,
     request: &SetExpiryRequest,
     author: String,
 ) -> Result<Option<Expiry>, Error> {
-    if !map.supports(Feature::Expiry) {
-        let text = "expiry needs all daemons to be updated: `pando status` names the older ones";
-        return Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned()));
-    }
     let present = present.cloned().unwrap_or_default();
     let caller = request.caller.clone().unwrap_or_default();
     // With the permissions of root, the part that stays would remove more than before.

@@ -38,8 +38,6 @@ const WRITER_TIME: Duration = Duration::from_millis(500);
 pub(super) struct Contention {
     pub no_lease_until: Duration,
     pub no_exclusive_until: Duration,
-    /// Only this session gets leases until this time.
-    pub reserved: (ClientId, Duration),
     /// The sessions that have waited for an exclusive lease, each with the time of its last request.
     writers: SmallVec<(ClientId, Duration), MAX_WRITERS>,
     /// The sessions lock files in the directory, until this time.
@@ -95,7 +93,7 @@ impl Contention {
     /// Lets the limits count from the end of a recall, which was needed since `since`.
     pub fn delay(&mut self, since: Duration, now: Duration) {
         let is_for_change = self.no_lease_until > since;
-        for until in [&mut self.no_lease_until, &mut self.no_exclusive_until, &mut self.reserved.1] {
+        for until in [&mut self.no_lease_until, &mut self.no_exclusive_until] {
             if *until > since {
                 *until = now + (*until - since).min(LONG_BACKOFF);
             }
@@ -110,7 +108,7 @@ impl Contention {
 
     /// Returns true if the conflicts limit no lease any more.
     pub fn is_over(&self, now: Duration) -> bool {
-        now >= self.no_lease_until.max(self.no_exclusive_until).max(self.reserved.1).max(self.locking_until)
+        now >= self.no_lease_until.max(self.no_exclusive_until).max(self.locking_until)
             && !self.has_writers(now)
     }
 

@@ -63,10 +63,6 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
         let root = view.ancestor(dir)?;
         view.check_cleared(&root)?;
     }
-    // R101: the session would check only the mode, and create inodes without the default ACL.
-    if view.ctx.is_old_client && (has_acl(&inode) || has_acl(&*view.inode(dir)?)) {
-        return Err(Errno::EOPNOTSUPP.into());
-    }
     // R106: a fill recalls no lease. So it comes first, unless it will store just what the session gets now (R127).
     if request.exclusive {
         view.check_living(dir)?;
@@ -75,11 +71,7 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     } else {
         view.check_readable(ino, &inode)?;
     }
-    // An old session would take shared objects for holes.
-    if view.ctx.is_old_client && shared_objects(&inode).is_some() {
-        return Err(Errno::EOPNOTSUPP.into());
-    }
-    // R115: only the rank serves a file with lost parts, because older sessions do not know the mark.
+    // R115: only the rank serves a file with lost parts.
     check_whole(&inode)?;
     // The end of a spill changes the inode without a recall.
     check_writable(view, ino)?;
@@ -212,8 +204,7 @@ fn add_inodes(view: &mut View<'_>, dir: Ino, files: impl Iterator<Item = Ino>, g
         }
         let Ok(Some(inode)) = view.try_inode(ino) else { continue };
         if covering_dir(ino, &inode) == Some(dir) {
-            let is_unknown = view.ctx.is_old_client && (has_acl(&inode) || shared_objects(&inode).is_some());
-            if is_unknown || lost_bytes(&inode).is_some() {
+            if lost_bytes(&inode).is_some() {
                 continue;
             }
             let record = leased_record(&inode);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pando_proto::{ClientId, Ino};
 
-use super::contention::{Contention, LONG_BACKOFF, READ_BACKOFF, SHORT_BACKOFF};
+use super::contention::{Contention, READ_BACKOFF, SHORT_BACKOFF};
 use super::{Access, TURN_TIME};
 
 /// An ordinary read that meets a younger exclusive lease counts as one of a steady reader.
@@ -55,8 +55,6 @@ pub struct LeaseTable {
     /// The leased directories by session, and by whether the leases are exclusive. No set is empty.
     by_holder: BTreeMap<(ClientId, bool), BTreeSet<Ino>>,
     contended: BTreeMap<Ino, Contention>,
-    /// The sessions that take turns, and keep their copies (R67, R68). Those of older releases do not.
-    turn_takers: BTreeSet<ClientId>,
 }
 
 impl LeaseTable {
@@ -142,8 +140,7 @@ impl LeaseTable {
         }
         let turn = self.contended.get(&dir).map_or(TURN_TIME, |contention| contention.turn_time(now));
         // A reader that comes at the end of a wanted turn must not let the writer wait for another one.
-        if self.takes_turns(holder)
-            && !self.on(dir).any(|(_, other)| other.is_wanted && now < other.turn_until + TURN_TIME)
+        if !self.on(dir).any(|(_, other)| other.is_wanted && now < other.turn_until + TURN_TIME)
             && let Some(lease) = self.leases.get_mut(&(dir, holder))
         {
             lease.granted_at = now;
@@ -163,20 +160,6 @@ impl LeaseTable {
         if let Some(contention) = self.contended.get_mut(&dir) {
             contention.note_lock(now);
         }
-    }
-
-    /// Notes whether a session takes turns, and keeps its copies.
-    pub fn set_takes_turns(&mut self, client: ClientId, takes_turns: bool) {
-        if takes_turns {
-            self.turn_takers.insert(client);
-        } else {
-            self.turn_takers.remove(&client);
-        }
-    }
-
-    /// Returns true if a session takes turns, and keeps its copies.
-    pub fn takes_turns(&self, client: ClientId) -> bool {
-        self.turn_takers.contains(&client)
     }
 
     /// Adds the exclusive lease on a directory that a log has created. The session may have named the directory already
@@ -229,62 +212,35 @@ impl LeaseTable {
         }
         for conflict in &conflicts {
             let is_own = conflict.holder == client;
-            let takes_turns = self.takes_turns(conflict.holder);
             let granted_at = self.leases[&(conflict.dir, conflict.holder)].granted_at;
             let contention = self.contended.entry(conflict.dir).or_default();
             let (until, time) = match conflict.keeps_shared {
-                true if takes_turns && !is_own && now >= granted_at + STEADY_READ_TIME => {
+                true if !is_own && now >= granted_at + STEADY_READ_TIME => {
                     (&mut contention.no_exclusive_until, READ_BACKOFF)
                 }
                 true => (&mut contention.no_exclusive_until, SHORT_BACKOFF),
-                false if takes_turns || is_own => (&mut contention.no_lease_until, SHORT_BACKOFF),
-                false => (&mut contention.no_lease_until, LONG_BACKOFF),
+                false => (&mut contention.no_lease_until, SHORT_BACKOFF),
             };
             *until = (now + time).max(*until);
         }
         conflicts
     }
 
-    /// Decides a request for a lease that the session does not have.
+    /// Decides a request for a lease that the session does not have. It waits until those in its way have had their turn (R67).
     pub fn request(&mut self, client: ClientId, dir: Ino, exclusive: bool, now: Duration) -> LeaseRequest {
         if let Some(contention) = self.contended.get(&dir) {
-            let (reserved_for, reserved_until) = contention.reserved;
-            if now < contention.no_lease_until || reserved_for != client && now < reserved_until {
+            if now < contention.no_lease_until {
                 return LeaseRequest::Denied;
             }
             let until = contention.no_exclusive_until;
             if exclusive && now < until {
-                let waits = self.takes_turns(client) && until - now < STEADY_READ_TIME;
+                let waits = until - now < STEADY_READ_TIME;
                 return if waits { LeaseRequest::Wait(until, Vec::new()) } else { LeaseRequest::Denied };
             }
         }
         let in_the_way = self.on(dir).filter(|(holder, lease)| *holder != client && (exclusive || lease.is_exclusive));
-        let conflicts: Vec<_> =
+        let mut conflicts: Vec<_> =
             in_the_way.map(|(holder, _)| Conflict { dir, holder, keeps_shared: !exclusive }).collect();
-        if self.takes_turns(client) && conflicts.iter().all(|conflict| self.takes_turns(conflict.holder)) {
-            return self.request_turn(client, dir, exclusive, conflicts, now);
-        }
-        // Without turns, delays keep two sessions from taking the lease from each other at each call.
-        if !conflicts.is_empty() {
-            let contention = self.contended.entry(dir).or_default();
-            if exclusive {
-                contention.reserved = (client, now + LONG_BACKOFF);
-            } else {
-                contention.no_exclusive_until = contention.no_exclusive_until.max(now + SHORT_BACKOFF);
-            }
-        }
-        LeaseRequest::Recall(conflicts)
-    }
-
-    /// Decides a request that waits until the leases in its way have had their turn (R67).
-    fn request_turn(
-        &mut self,
-        client: ClientId,
-        dir: Ino,
-        exclusive: bool,
-        mut conflicts: Vec<Conflict>,
-        now: Duration,
-    ) -> LeaseRequest {
         if exclusive && !conflicts.is_empty() && !self.contended.entry(dir).or_default().admit_writer(client, now) {
             return LeaseRequest::Denied;
         }

@@ -117,13 +117,13 @@ fn copy_of(view: &View<'_>, request: &CloneTreeRequest, source: &Inode) -> OpRes
         return refusal(Errno::ELOOP, text);
     }
     let limits = view.ctx.limits.as_ref();
-    let takers = takers_of(request.caller.as_ref(), request.takes_ownership, limits, !view.ctx.has_old_ranks);
+    let takers = takers_of(request.caller.as_ref(), request.takes_ownership, limits);
     let mut copy = copy_for(&takers, source.clone()).ok_or(Errno::EACCES)?;
     apply_link_rule(&mut copy, request.link_rule());
     Ok(copy)
 }
 
-/// Returns the facts for the list of clones. The shell gives the source a state with the creator, if all ranks know that.
+/// Returns the facts for the list of clones. The shell gives the source a state with the creator.
 fn new_state(
     view: &View<'_>,
     request: &CloneTreeRequest,

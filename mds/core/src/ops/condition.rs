@@ -11,16 +11,11 @@ pub(super) fn check(condition: Option<&Condition>, found: Option<(Ino, &Inode)>)
     match (condition, found) {
         (Some(Condition { exists: true, .. }), None) => Err(Errno::ENOENT.into()),
         (Some(Condition { exists: false, .. }), Some(_)) => Err(Errno::EEXIST.into()),
-        (Some(Condition { tag: Some(tag), .. }), Some((ino, inode))) if !has_tag(attr(ino, inode), *tag) => {
+        (Some(Condition { tag: Some(tag), .. }), Some((ino, inode))) if attr(ino, inode).tag() != *tag => {
             Err(Error::explained(Errno::ECANCELED, "the file has changed: read it again".to_owned()).into())
         }
         _ => Ok(()),
     }
-}
-
-/// A client of release 0.5 knows no kept tags, and so names that of the present version.
-fn has_tag(attr: Attr, tag: Digest) -> bool {
-    attr.tag() == tag || Attr { tag_ino: 0, tag_version: 0, ..attr }.tag() == tag
 }
 
 /// Returns the refusal for a name whose inode only another subtree knows for certain.

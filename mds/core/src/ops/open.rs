@@ -9,7 +9,7 @@ use pando_proto::{ClientId, Errno, Ino};
 use super::create::{NewMode, create_inode, create_unnamed};
 use super::flag;
 use crate::data::{
-    check_known_layout, check_not_running, check_readable, check_unguarded, check_writable, clear_privileges, grant,
+    check_not_running, check_readable, check_unguarded, check_writable, clear_privileges, grant,
     set_size, use_objects,
 };
 use crate::handles::{HANDLE_BYTES, Handle, HandleChange};
@@ -159,9 +159,6 @@ fn open_existing(
     // R115: a mount empties a file only after its open. Until then, each read and write of the handle fails.
     if write == 0 {
         check_whole(&inode)?;
-    }
-    if flags & flag::TRUNCATE == 0 {
-        check_known_layout(view, ino, &inode)?;
     }
     let limit = if is_file(&inode) { limit_for_hint(view, request, directory_of(&inode))? } else { None };
     let is_large = limit.is_some_and(|limit| request.size_hint > limit);

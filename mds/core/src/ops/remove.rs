@@ -39,7 +39,7 @@ pub(crate) fn drop_link(view: &mut View<'_>, dir: Ino, name: &Bytes, ino: Ino, i
         return remove_last_link(view, ino, inode);
     }
     let mut left = inode.clone();
-    extend_retention(&mut left, retention(view), view.ctx.keeping.as_ref());
+    extend_retention(&mut left, retention(view));
     left.nlink -= 1;
     touch(&mut left, view.now());
     if is_primary(inode, dir, name) {
@@ -87,7 +87,7 @@ pub(crate) fn drop_directory(view: &mut View<'_>, ino: Ino, inode: &Inode) -> Op
 fn remove_last_link(view: &mut View<'_>, ino: Ino, inode: &Inode) -> OpResult<()> {
     let mut inode = Cow::Borrowed(inode);
     if let Some(retention) = retention(view) {
-        extend_retention(inode.to_mut(), Some(retention), view.ctx.keeping.as_ref());
+        extend_retention(inode.to_mut(), Some(retention));
     }
     let open = view.ns.handles.is_open(ino);
     if !open && !view.ns.may_lack_handles() {

@@ -177,8 +177,6 @@ pub(crate) fn list(tree: &mut impl Tree, request: &ListXattrRequest) -> OpResult
     let who = Credentials::new(request.caller.as_ref());
     let (_, inode) = find(tree, who, request.target.as_ref(), request.follow)?;
     let visible = inode.xattrs.iter().filter(|xattr| is_visible(who, &xattr.name));
-    // An old mount could not return the values of these names.
-    let visible = visible.filter(|xattr| !(tree.hides_acls() && is_acl(&xattr.name)));
     Ok(ListXattrResponse { names: visible.map(|xattr| xattr.name.clone()).collect() })
 }
 

@@ -12,7 +12,7 @@ use pando_proto::{Errno, Ino, MAX_PATH_BYTES, SubtreeId};
 use super::{RemainingPath, local_inode, remainder, remote_owner};
 use crate::api::Crossing;
 use crate::cache::names::Page;
-use crate::data::{check_known_layout, check_readable};
+use crate::data::check_readable;
 use crate::inode::{self, Dentry, Inode};
 use crate::interrupt::{Interrupt, OpResult, invalid};
 use crate::permission::Credentials;
@@ -69,10 +69,6 @@ pub(crate) trait Tree {
     fn listed_name(&mut self, dir: Ino, inode: &Inode, name: &Bytes) -> OpResult<Option<Dentry>>;
     /// Reads the inode of an entry of that page, unless the listing may show only its name.
     fn listed_inode(&mut self, dir: Ino, name: &Bytes, dentry: Dentry) -> OpResult<Option<Arc<Inode>>>;
-    /// Returns true if the program of the session knows no ACLs.
-    fn hides_acls(&self) -> bool {
-        false
-    }
 }
 
 /// Returns the target of a request, if its path is well-formed.
@@ -198,8 +194,7 @@ impl Tree for View<'_> {
 
     fn check_content(&self, ino: Ino, inode: &Inode) -> OpResult<()> {
         check_readable(self, ino)?;
-        check_whole(inode)?;
-        check_known_layout(self, ino, inode)
+        check_whole(inode)
     }
 
     fn body(&mut self, ino: Ino, inode: &Inode) -> OpResult<Bytes> {
@@ -227,7 +222,4 @@ impl Tree for View<'_> {
         Ok(remote_owner(self, dir, name, dentry.ino, &inode)?.is_none().then_some(inode))
     }
 
-    fn hides_acls(&self) -> bool {
-        self.ctx.is_old_client
-    }
 }

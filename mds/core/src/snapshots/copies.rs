@@ -110,13 +110,11 @@ impl FurtherName {
     }
 }
 
-/// Returns the takers that a new clone adds: none for an exact one. `has_new_rules` is false while the cluster has ranks of
-/// release 0.5.
+/// Returns the takers that a new clone adds: none for an exact one.
 pub(crate) fn takers_of(
     caller: Option<&Caller>,
     takes_ownership: bool,
     limits: Option<&Limits>,
-    has_new_rules: bool,
 ) -> Vec<Taker> {
     if !takes_ownership && limits.is_none() && Credentials::new(caller).is_root() {
         return Vec::new();
@@ -129,8 +127,8 @@ pub(crate) fn takers_of(
         squashes_root: matches!(squash, Some(Squash::Root)),
         squashes_all: matches!(squash, Some(Squash::All(_))),
         readable_roots: limits.map(|limits| limits.readable_roots.clone()).unwrap_or_default(),
-        gets_own_entries: has_new_rules,
-        narrows_modes: has_new_rules,
+        gets_own_entries: true,
+        narrows_modes: true,
     }]
 }
 

@@ -71,7 +71,7 @@ impl TreeListing {
         if !is_dir(dir) {
             return Err(Errno::ENOTDIR.into());
         }
-        let takers = takers_of(request.caller.as_ref(), request.takes_ownership, limits, true);
+        let takers = takers_of(request.caller.as_ref(), request.takes_ownership, limits);
         let dir = copy_for(&takers, dir.clone()).ok_or(Errno::EACCES)?;
         // R115: the copy of a lost directory is a file.
         if !is_dir(&dir) {

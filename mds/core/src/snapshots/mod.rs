@@ -58,7 +58,7 @@ pub use self::index::{
     DERIVED_STAMP, DerivedNames, IndexCache, IndexedDir, Indexer, NamesRead, SharedBody, derive_inodes, read_head,
 };
 pub use self::listing::TreeListing;
-pub use self::numbers::{BY_NUMBER, likely_ino, shown_number};
+pub use self::numbers::{BY_NUMBER, shown_number};
 pub(crate) use self::places::Places;
 pub use self::reads::{PathRead, SourceRead, has_change_mark, origin_of_top, read_lent};
 pub(crate) use self::records::AtSnapshot;
@@ -192,11 +192,6 @@ impl Namespace {
         change.inodes().any(|(ino, after)| after.into_iter().chain(self.cache.peek_inode(ino)).any(is_linked))
     }
 
-    /// Returns true if a session has a file open for writing: any file, or one with several names.
-    pub fn has_writing_handle(&self, client: ClientId, is_any: bool) -> bool {
-        self.handles.written_by(client).any(|ino| is_any || self.cache.peek_inode(ino).is_none_or(is_linked))
-    }
-
     /// Returns the stamp of the root directory if that is empty. No other record of the subtree can be due then.
     pub fn stamp_of_empty_root(&self) -> Option<u32> {
         let root = self.cache.peek_inode(self.config.root)?;
@@ -230,8 +225,7 @@ pub fn unknown(name: &[u8]) -> Error {
 
 /// Stops a path at the name `.snapshots` in a directory if it leads into a snapshot. `rest` follows that name (R107).
 pub(crate) fn check_way(view: &mut View<'_>, dir: Ino, has_real_entry: bool, rest: Bytes) -> OpResult<()> {
-    // An old client would use the inode numbers.
-    if view.ctx.choices.is_some() || view.ctx.is_old_client {
+    if view.ctx.choices.is_some() {
         return Ok(());
     }
     // R170: a draft may bring a real entry of this name.

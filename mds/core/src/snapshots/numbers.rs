@@ -56,12 +56,6 @@ pub(super) fn inode_behind(map: &ClusterMap, snapshot: u32, shown: Ino) -> Optio
     inodes_behind(snapshot, shown).find(|ino| is_allocated(map, *ino))
 }
 
-/// Returns a substitute for the lasting number, which a rank of release 0.4 does not show. An entry of an unfilled clone
-/// gets another one in each snapshot.
-pub fn likely_ino(snapshot: u32, shown: Ino) -> Ino {
-    Ino(inodes_behind(snapshot, shown).min_by_key(|ino| ino.number()).unwrap_or(shown).0 | SHOWN_BIT)
-}
-
 /// Follows the primary names from an inode up to the top of a snapshot, unless they lead elsewhere.
 fn primary_path(excerpt: &mut Excerpt, snapshot: &Snapshot, mut ino: Ino) -> OpResult<Option<Bytes>> {
     let mut names = Vec::new();

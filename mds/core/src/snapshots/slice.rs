@@ -83,7 +83,7 @@ impl SliceRead {
             );
             return Ok(true);
         }
-        if origin.range.is_some() || !origin.after.is_empty() || !map.supports(Feature::Indexes) {
+        if origin.range.is_some() || !origin.after.is_empty() {
             return Ok(false);
         }
         let head = index.head(IndexedDir::of(origin, loss_number))?;

@@ -11,17 +11,16 @@ use crate::inode::{Inode, unfilled};
 use crate::interrupt::OpResult;
 use crate::permission::{Credentials, EXECUTE, READ};
 
-/// Returns the maker of the clone that a request asks about. `has_new_rules` is false while the cluster has ranks of
-/// release 0.5.
-pub fn taker_of(request: &SummarizeTreeRequest, has_new_rules: bool) -> Taker {
+/// Returns the maker of the clone that a request asks about.
+pub fn taker_of(request: &SummarizeTreeRequest) -> Taker {
     Taker {
         caller: request.caller.clone(),
         takes_ownership: request.takes_ownership,
         squashes_root: request.squashes_root,
         squashes_all: request.squashes_all,
         readable_roots: Vec::new(),
-        gets_own_entries: has_new_rules,
-        narrows_modes: has_new_rules,
+        gets_own_entries: true,
+        narrows_modes: true,
     }
 }
 
@@ -49,7 +48,7 @@ pub(super) fn summarize(
     summary.lacks_links |= head.linked_names == 0 && !head.copy_costs.is_empty();
 
     // The directory may be an unfilled clone in the snapshot, whose takers have changed all below it already.
-    let taker = taker_of(request, true);
+    let taker = taker_of(request);
     let entries = head.samples.iter().filter_map(|sample| copy_for(&origin.takers, sample.clone()));
     let harms = BTreeSet::from_iter(entries.flat_map(|entry| harms_of(&taker, &entry)));
     summary.harms = harms.into_iter().map(i32::from).collect();

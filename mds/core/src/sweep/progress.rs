@@ -57,7 +57,7 @@ impl Progress {
         let position = if closed.is_empty() && !self.has_lent { Position::Pins } else { Position::Settle };
         let pins = Pins { census: std::mem::take(&mut self.census).for_next_pass(), ..Pins::default() };
         // After a loss, a walk may miss names that a repair needs.
-        let may_trace = self.shared.is_none() && map.supports(Feature::Workspaces) && !map.has_unchecked_loss();
+        let may_trace = self.shared.is_none() && !map.has_unchecked_loss();
         SnapshotPass {
             trace: if may_trace { Trace::new(&self.leftovers.snapshots) } else { Trace::default() },
             traced_origins: self.traced.1.filter(|_| self.traced.0 == self.leftovers),

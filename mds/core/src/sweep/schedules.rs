@@ -128,5 +128,5 @@ pub fn expired_snapshots(map: &ClusterMap, now: i64) -> Option<RemoveSnapshots> 
     if numbers.is_empty() {
         return None;
     }
-    Some(RemoveSnapshots { numbers, is_expiry: map.supports(Feature::SnapshotLocks), ..RemoveSnapshots::default() })
+    Some(RemoveSnapshots { numbers, is_expiry: true, ..RemoveSnapshots::default() })
 }

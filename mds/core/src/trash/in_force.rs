@@ -44,7 +44,6 @@ impl Trash {
             retention,
             fixed_subtree: self.fixed_subtree,
             subtrees: Arc::clone(&self.subtrees),
-            has_removers: map.supports(Feature::Removers),
         }
     }
 }

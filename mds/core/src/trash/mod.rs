@@ -38,8 +38,6 @@ pub struct Keeping {
     pub fixed_subtree: SubtreeId,
     /// This subtree, and those above it.
     pub subtrees: Arc<[u64]>,
-    /// All ranks know the removers of names, and inodes with several retentions (R56).
-    pub has_removers: bool,
 }
 
 /// Returns the retention of a name that the running operation removes.
@@ -49,7 +47,7 @@ pub(crate) fn retention(view: &View<'_>) -> Option<Retention> {
 
 /// Notes who deletes the name of the running operation (R116). Without this call, a name counts as replaced.
 pub(crate) fn note_remover(view: &mut View<'_>, told: Option<&Remover>) {
-    if retention(view).is_none() || !view.ctx.keeping.as_ref().is_some_and(|keeping| keeping.has_removers) {
+    if retention(view).is_none() {
         return;
     }
     let told = told.cloned().unwrap_or_default();
@@ -58,10 +56,9 @@ pub(crate) fn note_remover(view: &mut View<'_>, told: Option<&Remover>) {
 }
 
 /// Returns the remover for the record of a name.
-fn remover_of(view: &View<'_>) -> Option<Remover> {
-    view.ctx.keeping.as_ref().filter(|keeping| keeping.has_removers)?;
+fn remover_of(view: &View<'_>) -> Remover {
     let replacer = || Remover { manner: RemovalManner::Replaced.into(), called_at: view.now(), ..Remover::default() };
-    Some(view.remover.clone().unwrap_or_else(replacer))
+    view.remover.clone().unwrap_or_else(replacer)
 }
 
 /// Stages the record of a removed name, if a trash covers the subtree. The directory must still have its old time.
@@ -76,7 +73,7 @@ pub(crate) fn keep_name(view: &mut View<'_>, dir: Ino, name: &Bytes, ino: Ino, i
         kind,
         uid,
         size,
-        remover: remover_of(view),
+        remover: Some(remover_of(view)),
         subtrees,
     };
     view.put_record(Key::removed_name(dir, name.clone(), retention.removed_at, ino), Some(encode(&record)));

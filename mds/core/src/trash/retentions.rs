@@ -25,13 +25,11 @@ fn outlasting(one: Retention, other: Retention, trash: u64) -> Retention {
 }
 
 /// Lets an inode be kept for as long as a further removed name.
-pub(crate) fn extend_retention(inode: &mut Inode, added: Option<Retention>, keeping: Option<&Keeping>) {
+pub(crate) fn extend_retention(inode: &mut Inode, added: Option<Retention>) {
     let Some(mut last) = added else { return };
-    // A rank of release 0.4 reads only the last retention.
-    let keeps_others = keeping.is_none_or(|keeping| keeping.has_removers);
     let mut others = Vec::new();
     for earlier in retentions_of(inode).copied() {
-        if earlier.trash == last.trash || !keeps_others {
+        if earlier.trash == last.trash {
             last = outlasting(earlier, last, last.trash);
         } else if earlier.expires > last.removed_at {
             others.push(earlier);
@@ -55,7 +53,7 @@ mod tests {
         let mut inode = Inode::default();
         for trash in 2..40 {
             let expires = 1000 - trash as i64;
-            extend_retention(&mut inode, Some(Retention { removed_at: 1, expires, trash, map_epoch: trash }), None);
+            extend_retention(&mut inode, Some(Retention { removed_at: 1, expires, trash, map_epoch: trash }));
         }
         assert!(retentions_of(&inode).count() <= MAX_OTHER_RETENTIONS + 1);
         for trash in 2..40 {

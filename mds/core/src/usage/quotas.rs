@@ -102,11 +102,7 @@ impl Namespace {
     /// Returns the reached limits of the root's own quota, if the map says something else.
     pub fn unreported_limits(&self, map: &ClusterMap) -> Option<ReachedLimits> {
         let (id, room) = self.quota_rooms(map).next().filter(|(id, _)| *id == self.config.subtree)?;
-        let mut reached = room.reached();
-        if !map.supports(Feature::TeamLimits) {
-            // Older mons do not store these two.
-            reached = ReachedLimits { is_exceeded: false, files_doubled: false, ..reached };
-        }
+        let reached = room.reached();
         (reached != map.subtrees[&id].reached).then_some(reached)
     }
 }

@@ -74,7 +74,6 @@ impl Rig {
         let conditions = CutConditions {
             view: &self.view,
             namespace: &self.tree.namespace,
-            reclaims: &reclaims(&[]),
             is_stopped: self.flags.is_stopped,
             has_freeze: self.flags.has_freeze,
             has_transaction: self.flags.has_transaction,

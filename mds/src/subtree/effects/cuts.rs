@@ -17,7 +17,6 @@ impl Subtree {
         let conditions = CutConditions {
             view: &self.view,
             namespace: &self.namespace,
-            reclaims: &self.reclaims,
             is_stopped: self.stop_reason.is_some(),
             has_freeze: self.freezer.has_freeze(),
             has_transaction: self.transactions.is_busy(),

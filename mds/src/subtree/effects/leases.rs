@@ -230,7 +230,7 @@ impl Subtree {
         let is_forbidden = job.permit.as_ref().is_some_and(|permit| !permit.allows_lease(lease.exclusive));
         let dir = Ino(lease.dir);
         let is_held = self.cuts.holds_grant(dir, &grant.inodes, &self.namespace);
-        if is_forbidden || is_held || lease.exclusive && self.would_overfill(client, dir.shard()) {
+        if is_forbidden || is_held {
             self.deny_lease(job);
             return None;
         }

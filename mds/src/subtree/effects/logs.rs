@@ -53,16 +53,11 @@ impl Subtree {
         };
         let outcome = self.namespace.apply_entry(entry, &context);
         let access = self.namespace.access(&outcome);
-        let overfills = entry.new_ino != 0 && self.would_overfill(client, Ino(entry.new_ino).shard());
         let changes_locks = matches!(&entry.action, Some(Action::Operation(Operation { op: Some(Op::Lock(_)) })));
         let checked = self.leases.check_entry(client, &outcome, &access);
         self.leases.note_entry(&access);
         if changes_locks {
             self.leases.note_locks(&access, self.deps.clock.boottime());
-        }
-        if overfills {
-            // No other session waits, so the client may decline while its data wait for space (R61).
-            self.leases.recall_for(client, &access, self.deps.clock.boottime());
         }
         match (checked, outcome) {
             (Err(reason), _) => self.leases.revoke(client, &reason),

@@ -134,8 +134,7 @@ impl Leases {
         self.last_recall += 1;
         // Later renewals do not extend a recalled lease, because the client receives them after the recall.
         let deadline = dirs.iter().all(|dir| !self.table.has(client, *dir, true)).then_some(holder.shared_until);
-        let LeaseEnd { keeps_shared, ends_all, is_for_request, .. } = end;
-        let keeps_copy = end.keeps_copy && self.table.takes_turns(client);
+        let LeaseEnd { keeps_shared, keeps_copy, ends_all, is_for_request, .. } = end;
         // Shared leases hold no changes, so the client has no reason to keep them.
         let is_optional = deadline.is_none() && !end.is_for_others;
         let numbers = dirs.iter().map(|dir| dir.0).collect();

@@ -37,7 +37,6 @@ impl Leases {
         if holder.awaits_fence {
             return;
         }
-        self.table.set_takes_turns(client, attach.takes_turns);
         holder.stream = attach.stream;
         holder.events = Some(events);
         holder.stop_guard = Some(stop_guard);
@@ -152,7 +151,6 @@ impl Leases {
     fn needs_fence(&self, client: ClientId, map: &ClusterMap) -> bool {
         self.holders.get(&client).is_some_and(|holder| holder.log.may_write_objects)
             && map.session_is_live(client)
-            && map.supports(Feature::SessionFence)
     }
 
     /// Ends the leases of a session that does not use them any more, after a fence if it needs one.
@@ -184,7 +182,6 @@ impl Leases {
         if self.holders.get(&client).is_some_and(|holder| holder.stream == stream) {
             self.end_leases_of(client);
             self.holders.remove(&client);
-            self.table.set_takes_turns(client, false);
         }
     }
 

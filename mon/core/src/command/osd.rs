@@ -24,7 +24,7 @@ pub struct RegisterOsd {
     /// The weight is 0, not the default: the OSD gets no data.
     #[prost(bool, tag = "7")]
     pub weighs_nothing: bool,
-    /// Absolute path of the data directory. Empty below [`Feature::Locations`](crate::Feature::Locations).
+    /// Absolute path of the data directory. Empty in logs of release 0.3.
     #[prost(string, tag = "8")]
     pub data_dir: String,
     /// Mount point of the file system that contains the data directory.

@@ -37,7 +37,6 @@ pub(super) fn summarize(
         cluster_id: hex_id(&map.cluster_id),
         leader: status.leader_id,
         advice: floods
-            .chain(describe_older_ranks(&ranks))
             .chain(warnings.map(|warning| shown(warning.as_bytes())))
             .collect(),
         health: Some(health),
@@ -56,13 +55,6 @@ pub(super) fn summarize(
         directories: super::directories::largest(directories),
         mirrors: mirrors.into_iter().take(super::directories::MAX_DIRECTORIES).map(|end| end.report).collect(),
     }
-}
-
-/// Names the ranks that report their load to the balancer, but no activity.
-fn describe_older_ranks(ranks: &[mon::RankActivity]) -> Option<String> {
-    let older = ranks.iter().filter(|rank| rank.busy_permille.is_some() && rank.traffic.is_none());
-    let older = names(older.map(|rank| Rank(rank.rank).to_string()));
-    (!older.is_empty()).then(|| format!("the figures lack the requests and leases of older ranks: update {older}"))
 }
 
 /// Leaves out the last reports of ranks that are down or silent.

@@ -20,7 +20,7 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(3);
 /// Asks the owner of the root subtree for all clones, and keeps the newest ones.
 pub(super) async fn list_newest(own: &Mon, map: &ClusterMap) -> Result<ListNewestClonesResponse, Error> {
     let mut newest = ListNewestClonesResponse::default();
-    if !map.supports(Feature::Workspaces) || map.snapshots.is_none() {
+    if map.snapshots.is_none() {
         return Ok(newest);
     }
     let silent = || Error::new(Reason::Unavailable, "the list does not come in time: try `pando clone --list`");

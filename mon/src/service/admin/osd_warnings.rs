@@ -25,8 +25,7 @@ const UNEVEN_PERCENT: u64 = 25;
 /// Counts the placement groups that have lost data since the last clean check (R113).
 pub(super) fn of_losses(map: &ClusterMap) -> Option<String> {
     let count = map.pgs_with_losses().count();
-    // Older mons could not store the clean check, so the warning would never end.
-    (count > 0 && map.supports(pando_cluster_map::Feature::Repairs)).then(|| {
+    (count > 0).then(|| {
         format!("{count} placement groups may have lost data: run `pando fsck --repair`, until `pando fsck` is clean")
     })
 }
@@ -173,8 +172,6 @@ pub(super) fn of_hosts(map: &ClusterMap) -> Vec<String> {
             "start an OSD that holds data on another host"
         } else if movable < pgs {
             "start an OSD on another host"
-        } else if !map.supports(pando_cluster_map::Feature::HostSpread) {
-            "they move to other hosts when all daemons are updated"
         } else if map.pgs.values().any(|pg| !pg.absent.is_empty()) {
             "they move to other hosts when the OSDs that are down are back or removed"
         } else {

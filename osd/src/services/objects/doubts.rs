@@ -36,13 +36,6 @@ impl Objects {
         }
     }
 
-    /// Refuses to tell a client of 0.4 or earlier that an object is missing, because it would skip that as a hole.
-    pub(super) fn check_no_doubt(&self, id: PgId, object: Option<ObjectId>) -> Result<(), Error> {
-        let map = self.0.map.current();
-        let of_inode = map.pg_of_shard(Ino(object.unwrap_or_default().ino).shard());
-        if map.is_in_doubt(id, 0) || map.is_in_doubt(of_inode, 0) { Err(Error::unchecked_loss()) } else { Ok(()) }
-    }
-
     /// Refuses a write that would put zeros in the place of bytes that may be lost.
     pub(super) async fn check_no_gap(
         &self,
