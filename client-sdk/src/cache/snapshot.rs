@@ -1,5 +1,7 @@
 //! [`SnapshotCache`]: reads in a snapshot from the pages of its listings (R135).
 
+mod pages;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,10 +12,10 @@ use pando_rpc::waiting_for;
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::handle::Cache;
-use super::prefetch::DiskHistory;
-use super::read_ahead::ReadAhead;
-use super::snapshot_pages::{Key, Page, Pages, SeenDir, body_bytes};
+use self::pages::{Key, Page, Pages, SeenDir, body_bytes};
+use super::prefetch::limits::DiskHistory;
+use super::prefetch::read_ahead::ReadAhead;
+use super::shell::Cache;
 use super::types::ContentVersion;
 use crate::disk::SessionDisk;
 use crate::file::OpenFile;

@@ -14,6 +14,8 @@
 //! | `succession.rs` | crash records for a later process, and the losses of an earlier one |
 //! | `kept.rs` | the copy of a directory stays between two leases |
 //! | `give_back.rs`, `turns.rs` | the cache gives back leases that are idle, too many, or wanted by another session |
+//!
+//! `parts/` has the types of which the state consists.
 
 mod claims;
 mod commit;
@@ -23,6 +25,7 @@ mod give_back;
 mod guesses;
 mod kept;
 mod operations;
+pub(super) mod parts;
 mod progress;
 mod recall;
 mod seal;
@@ -49,22 +52,22 @@ pub(super) use self::claims::{Claims, store_claims_in};
 use self::files::OpenInode;
 use self::give_back::GiveBackTimes;
 pub(super) use self::operations::{LocalResult, RequestKind, attr_of, is_allowed_while_full};
+use self::parts::buffers::WriteBuffers;
+use self::parts::effects::Effect;
+use self::parts::leases::{Lease, Leases};
+use self::parts::log::Log;
+use self::parts::losses::{LossReason, Losses};
+use self::parts::mappings::Mappings;
+use self::parts::space::SpaceLimits;
+use self::parts::stream::Stream;
+use self::parts::tokens::Tokens;
+use self::parts::unstored::Unstored;
 pub(super) use self::progress::Progress;
 pub(super) use self::recall::files_to_show;
 pub(super) use self::streams::AcquireError;
-use super::buffers::WriteBuffers;
-use super::effects::Effect;
-use super::leases::{Lease, Leases};
-use super::log::Log;
-use super::losses::{LossReason, Losses};
-use super::mappings::Mappings;
-use super::prefetch::DiskHistory;
-use super::space::SpaceLimits;
-use super::stream::Stream;
-use super::tokens::Tokens;
+use super::prefetch::limits::DiskHistory;
+use super::prefetch::walks::Walks;
 use super::types::{CacheContents, CacheOptions, Coverage, Need};
-use super::unstored::Unstored;
-use super::walks::Walks;
 
 /// Time between two checks for leases that have ended by time.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(50);

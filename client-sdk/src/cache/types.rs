@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use pando_proto::mds::{Acquire, ContentId};
 use pando_proto::{Ino, SubtreeId};
 
-use super::authors::{Author, LostChanges};
+use super::state::parts::authors::{Author, LostChanges};
 
 /// Settings of a [`Cache`](crate::Cache).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use pando_proto::{ClientId, Ino};
 
 use super::CacheState;
 use super::commit::Place;
-use crate::cache::effects::Effect;
-use crate::cache::mappings::{ClaimLock, Mappings, is_claim};
+use super::parts::effects::Effect;
+use super::parts::mappings::{ClaimLock, Mappings, is_claim};
 use crate::cache::types::Need;
 
 /// The claims together with the copy, which keeps the inode of each deferred one.

@@ -10,14 +10,14 @@ use pando_proto::mds::operation::Op;
 use pando_proto::mds::{LockKind, LockRequest, LogDurable, LogEntry, Operation};
 use pando_proto::{Errno, Ino, ShardId, SubtreeId};
 
+use super::parts::authors::LostChanges;
+use super::parts::effects::Effect;
+use super::parts::log::Log;
+use super::parts::losses::LossReason;
+use super::parts::mappings::{ClaimLock, is_claim};
+use super::parts::unstored::Waiting;
 use super::{CacheState, Claims};
-use crate::cache::authors::LostChanges;
-use crate::cache::effects::Effect;
-use crate::cache::log::Log;
-use crate::cache::losses::LossReason;
-use crate::cache::mappings::{ClaimLock, is_claim};
 use crate::cache::types::Need;
-use crate::cache::unstored::Waiting;
 
 /// The place of a new entry in the log.
 #[derive(Clone, Copy)]

@@ -9,10 +9,10 @@ use pando_proto::mds::{Acquire, ContentId, WantedRecords};
 use pando_proto::{Ino, SubtreeId};
 
 use super::CacheState;
-use crate::cache::effects::Effect;
-use crate::cache::prefetch::DiskHistory;
+use super::parts::effects::Effect;
+use crate::cache::prefetch::limits::DiskHistory;
+use crate::cache::prefetch::walks::Step;
 use crate::cache::types::BodyLoad;
-use crate::cache::walks::Step;
 
 impl CacheState {
     pub fn enable_disk(&mut self) {

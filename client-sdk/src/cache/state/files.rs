@@ -12,10 +12,10 @@ use pando_proto::osd::ObjectToken;
 use pando_proto::{Errno, Ino};
 
 use super::CacheState;
-use crate::cache::effects::Effect;
-use crate::cache::leases::Lease;
+use super::parts::effects::Effect;
+use super::parts::leases::Lease;
+use crate::cache::prefetch::walks::VISIT_TIME;
 use crate::cache::types::{ContentVersion, Coverage, Need};
-use crate::cache::walks::VISIT_TIME;
 use crate::{Error, Result};
 
 /// Largest number of different files that are open or mapped. Distributions set `vm.max_map_count` to this value at most.

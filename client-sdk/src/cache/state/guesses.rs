@@ -13,9 +13,9 @@ use pando_proto::mds::{Acquire, WantedRecords};
 use pando_proto::{Ino, SubtreeId};
 
 use super::CacheState;
-use crate::cache::stream::{OpenAcquire, Stream};
-use crate::cache::suffixes::Suffix;
-use crate::cache::walks::{Goal, Step, VISIT_TIME, cost_of_body};
+use super::parts::stream::{OpenAcquire, Stream};
+use crate::cache::prefetch::suffixes::Suffix;
+use crate::cache::prefetch::walks::{Goal, Step, VISIT_TIME, cost_of_body};
 
 /// Guesses of one stream without an answer. A rank refuses more than 128 open requests.
 const MAX_OPEN_GUESSES: usize = 64;

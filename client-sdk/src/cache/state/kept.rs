@@ -11,7 +11,7 @@ use pando_proto::mds::{Acquire, Grant};
 use pando_proto::{Ino, SubtreeId};
 
 use super::CacheState;
-use crate::cache::leases::Lease;
+use super::parts::leases::Lease;
 
 /// A lease that has ended within this time is probably followed by another brief one.
 const BRIEF_LEASE_TIME: Duration = Duration::from_millis(500);

@@ -16,9 +16,9 @@ use pando_proto::{ClientId, Ino, ShardId, SubtreeId, acl};
 
 use super::CacheState;
 use super::commit::Place;
-use crate::cache::leases::{Lease, Turn};
-use crate::cache::losses::LossReason;
-use crate::cache::mappings::is_claim;
+use super::parts::leases::{Lease, Turn};
+use super::parts::losses::LossReason;
+use super::parts::mappings::is_claim;
 use crate::cache::types::{Coverage, Covered, Need, NoSpace};
 use crate::{Error, Result};
 

@@ -16,8 +16,8 @@ use pando_proto::mds::Recall;
 use pando_proto::mds::lease_request::Request;
 use pando_proto::{Ino, SubtreeId};
 
+use super::parts::running_recall::RunningRecall;
 use super::{CacheState, Progress, store_claims_in};
-use crate::cache::running_recall::RunningRecall;
 
 /// Longest wait for the recall of the directories that the log has created during a recall of all leases (R32).
 const NEXT_RECALL_WAIT: Duration = Duration::from_secs(1);

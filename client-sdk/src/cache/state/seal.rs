@@ -16,12 +16,12 @@ use pando_proto::{Ino, PoolId, Reason, SubtreeId};
 
 use super::CacheState;
 use super::commit::Place;
-use crate::cache::buffers::{SealedBuffer, TakenBuffer, Write};
-use crate::cache::effects::Effect;
+use super::parts::buffers::{SealedBuffer, TakenBuffer, Write};
+use super::parts::effects::Effect;
+use super::parts::losses::{LossReason, SealError};
+use super::parts::unstored::Waiting;
 use crate::cache::extents::overlay;
-use crate::cache::losses::{LossReason, SealError};
 use crate::cache::types::Need;
-use crate::cache::unstored::Waiting;
 use crate::{Error, Result};
 
 /// A buffer is sealed when it has so many bytes.

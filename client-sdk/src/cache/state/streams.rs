@@ -9,10 +9,10 @@ use pando_proto::mds::{Acquire, Attach, Grant, Hello, LogDurable};
 use pando_proto::{Epoch, Error, Ino, SubtreeId};
 
 use super::CacheState;
-use crate::cache::effects::Effect;
-use crate::cache::leases::Lease;
-use crate::cache::losses::LossReason;
-use crate::cache::stream::{Stream, unavailable};
+use super::parts::effects::Effect;
+use super::parts::leases::Lease;
+use super::parts::losses::LossReason;
+use super::parts::stream::{Stream, unavailable};
 
 /// Reason why a request for a lease is useless at the moment.
 #[derive(Debug, PartialEq, Eq)]

@@ -6,9 +6,9 @@ use pando_crash_records::{CrashRecords, kinds};
 use pando_proto::{Ino, SubtreeId};
 
 use super::CacheState;
-use crate::cache::effects::Effect;
-use crate::cache::losses::LossReason;
-use crate::cache::stream::Stream;
+use super::parts::effects::Effect;
+use super::parts::losses::LossReason;
+use super::parts::stream::Stream;
 
 impl CacheState {
     /// Begins to keep crash records. The lease streams get the numbers after `last_stream`.

@@ -19,8 +19,8 @@ use pando_proto::mds::{
 use pando_proto::{Epoch, Errno};
 
 use super::*;
-use crate::cache::buffers::SealedBuffer;
-use crate::cache::effects::Effect::{
+use crate::cache::state::parts::buffers::SealedBuffer;
+use crate::cache::state::parts::effects::Effect::{
     AbortWriter, BeginWait, Disconnect, EndWait, ForgetWriter, StartWriter, WakeStream,
 };
 

@@ -9,8 +9,8 @@ use pando_proto::mds::lease_request::Request;
 use pando_proto::{Ino, SubtreeId};
 
 use super::CacheState;
-use crate::cache::leases::{Suspended, TURN_IDLE_TIME};
-use crate::cache::mappings::is_claim;
+use super::parts::leases::{Suspended, TURN_IDLE_TIME};
+use super::parts::mappings::is_claim;
 
 /// A directory that was changed within this time is probably changed again.
 const WRITING_TIME: Duration = Duration::from_millis(500);

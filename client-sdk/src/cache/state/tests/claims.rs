@@ -2,7 +2,7 @@ use pando_proto::mds::operation::Op;
 use pando_proto::mds::{FileLock, LockKind, LockRequest, Operation, Target};
 
 use super::*;
-use crate::cache::mappings::{ClaimLock, claim_request};
+use crate::cache::state::parts::mappings::{ClaimLock, claim_request};
 
 fn with_deferred_claim() -> Fixture {
     let mut cache = Fixture::with_lease(true);

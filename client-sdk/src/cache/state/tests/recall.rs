@@ -2,7 +2,7 @@ use pando_proto::mds::operation::Op;
 use pando_proto::mds::{FileLock, LockKind, LockRequest, Target};
 
 use super::*;
-use crate::cache::running_recall::RunningRecall;
+use crate::cache::state::parts::running_recall::RunningRecall;
 
 const RECALL_ID: u64 = 4;
 const AWAITS_RECALL: Need = Need::Progress("the recall of a lease");
@@ -168,7 +168,7 @@ fn r30_only_the_shared_leases_end_with_their_stream() {
 fn r42_leases_of_a_log_lost_between_streams_end_before_the_next_stream() {
     let mut cache = Fixture::with_lease(true);
     cache.break_stream();
-    cache.step(|state| state.lose_log(SUBTREE, &crate::cache::losses::LossReason::SubtreeRemoved));
+    cache.step(|state| state.lose_log(SUBTREE, &crate::cache::state::parts::losses::LossReason::SubtreeRemoved));
     assert_eq!(cache.read(), Err(Need::Progress("the end of a lease")));
     assert!(cache.state.begin_stream(SUBTREE, Epoch(1), &ClusterMap::default()).is_err());
 

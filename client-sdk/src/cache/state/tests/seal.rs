@@ -150,7 +150,7 @@ fn r42_a_buffer_that_cannot_be_sealed_is_reported_as_lost() {
     let mut cache = Fixture::with_lease(true);
     cache.write(FILE, SMALL);
     cache.state.leases.remove(DIR);
-    let lost = crate::cache::authors::LostChanges { inodes: vec![FILE.0], sessions: Vec::new() };
+    let lost = crate::cache::state::parts::authors::LostChanges { inodes: vec![FILE.0], sessions: Vec::new() };
     assert_eq!(cache.step(|state| state.seal(FILE)), [Effect::ReportLoss(lost)]);
     assert_eq!(cache.state.report_loss(FILE), Some(Errno::EIO));
     assert_eq!(cache.state.dirty_files(), []);

@@ -1,0 +1,98 @@
+//! Number of entries of a log that may wait for the rank (R71).
+//!
+//! A recall waits for the whole log. So the log is kept as short as what the rank makes durable in about a second.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use pando_mds_core::leases::MAX_LOG_ENTRIES;
+
+/// Time that an entry should wait for its acknowledgement, at most.
+const TARGET_DELAY: Duration = Duration::from_secs(1);
+const MIN_ENTRIES: usize = 128;
+const FIRST_ENTRIES: usize = 256;
+
+/// Entries whose acknowledgement is timed.
+#[derive(Debug)]
+struct Probe {
+    /// The positions of all entries that were in the log.
+    positions: Range<u64>,
+    since: Duration,
+}
+
+/// See the [module](self).
+#[derive(Debug)]
+pub(in crate::cache) struct Window {
+    entries: usize,
+    probe: Option<Probe>,
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self { entries: FIRST_ENTRIES, probe: None }
+    }
+}
+
+impl Window {
+    pub fn entries(&self) -> usize {
+        self.entries
+    }
+
+    /// Notes that the log has entries at these positions.
+    pub fn filled(&mut self, positions: Range<u64>, now: Duration) {
+        self.probe.get_or_insert(Probe { positions, since: now });
+    }
+
+    /// Notes that the log is durable up to a position. The window is at most halved or doubled.
+    pub fn acknowledged(&mut self, position: u64, now: Duration) {
+        let Some(Probe { positions, since }) = self.probe.take_if(|probe| probe.positions.end <= position) else {
+            return;
+        };
+        let delay = now.saturating_sub(since).max(Duration::from_micros(1));
+        // At the measured rate, the rank makes so many entries durable within the target delay.
+        let in_time = ((position - positions.start) as f64 * TARGET_DELAY.div_duration_f64(delay)) as usize;
+        // A few entries that came back in time do not show a limit of the rank.
+        let least = if delay <= TARGET_DELAY { self.entries } else { self.entries / 2 };
+        self.entries = in_time.clamp(least, self.entries * 2).clamp(MIN_ENTRIES, MAX_LOG_ENTRIES);
+    }
+
+    /// Forgets the timed entries, because their stream has failed.
+    pub fn interrupt(&mut self) {
+        self.probe = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the window after some rounds with a rank that runs so many entries in a second.
+    fn after_rounds(window: &mut Window, rate: u32) -> usize {
+        for _ in 0..8 {
+            let entries = window.entries() as u32;
+            window.filled(0..entries.into(), Duration::ZERO);
+            window.acknowledged(entries.into(), Duration::from_secs(entries.into()) / rate);
+        }
+        window.entries()
+    }
+
+    #[test]
+    fn r71_the_window_follows_the_rate_of_the_rank() {
+        let mut window = Window::default();
+        assert_eq!(after_rounds(&mut window, 100_000), MAX_LOG_ENTRIES);
+        assert_eq!(after_rounds(&mut window, 512), 512);
+        assert_eq!(after_rounds(&mut window, 1), MIN_ENTRIES);
+        assert_eq!(after_rounds(&mut window, 1024), 1024);
+    }
+
+    #[test]
+    fn r71_single_entries_and_failed_streams_leave_the_window_alone() {
+        let mut window = Window::default();
+        window.filled(0..1, Duration::ZERO);
+        window.acknowledged(1, TARGET_DELAY / 10);
+        window.filled(1..200, TARGET_DELAY);
+        window.interrupt();
+        window.acknowledged(200, TARGET_DELAY * 9);
+        assert_eq!(window.entries(), FIRST_ENTRIES);
+    }
+}
