@@ -4,8 +4,8 @@
 //! 1. [`Namespace::apply`](crate::Namespace::apply) decides. It changes nothing.
 //! 2. If the outcome is not `Done`, the shell does what the outcome asks for, and applies the operation again: it
 //!    fetches missing records, waits until an inode is unblocked, or gets inode numbers. `Cross` sends the client to
-//!    another subtree. `CrossSubtree` starts a transaction, see [`crate::cross_subtree`].
-//! 3. If the decision has writes, the commit order ([`crate::pipeline`]) chooses the batch for them. Then
+//!    another subtree. `CrossSubtree` starts a transaction, see [`crate::subtree::cross_subtree`].
+//! 3. If the decision has writes, the commit order ([`crate::store::pipeline`]) chooses the batch for them. Then
 //!    [`Namespace::commit`](crate::Namespace::commit) makes them visible to later operations.
 //! 4. The reply leaves when the batch and all `reads` are durable (I2, R6).
 //! 5. The shell calls [`Namespace::durable`](crate::Namespace::durable). From then on the changed records may be
@@ -22,11 +22,11 @@ use pando_proto::rights::{Right, Squash};
 use pando_proto::{ClientId, Error, Ino, ShardId, SubtreeId};
 use smallvec::SmallVec;
 
-use crate::cache_delta::CacheDelta;
-use crate::cross_subtree::types::CrossSubtreeOp;
-pub use crate::cross_subtree::types::{Crossing, Crossings};
-pub use crate::pool_io::{BatchId, Fetch, FetchToken, Fetched, Reads, Write};
-use crate::trash::Keeping;
+use crate::cache::delta::CacheDelta;
+use crate::features::trash::Keeping;
+pub use crate::store::pool_io::{BatchId, Fetch, FetchToken, Fetched, Reads, Write};
+use crate::subtree::cross_subtree::types::CrossSubtreeOp;
+pub use crate::subtree::cross_subtree::types::{Crossing, Crossings};
 
 /// The circumstances in which an operation runs.
 #[derive(Clone, Debug, Default)]

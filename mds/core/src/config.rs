@@ -24,7 +24,7 @@ pub struct Config {
     /// The number of the last loss of a placement group, or 0 (R125).
     pub last_loss: u64,
     /// The part of the subtree that a clone may have replaced (R132).
-    pub old_trees: crate::clones::OldTrees,
+    pub old_trees: crate::features::clones::OldTrees,
     /// Open handles a session may have (EMFILE beyond).
     pub max_handles_per_session: usize,
     /// Largest file in bytes (EFBIG beyond).

@@ -11,23 +11,23 @@ use smallvec::SmallVec;
 
 use crate::Config;
 use crate::api::{BatchId, CacheCounters, CacheUsage, Change, Fetch, FetchToken, Fetched, FollowUp, Write};
-use crate::block_reason::BlockReason;
 use crate::cache::Cache;
-use crate::cross_subtree::locks::Locks;
-use crate::cross_subtree::types::Holders;
-use crate::handles::{HandleChange, Handles};
-use crate::heat::Heat;
-use crate::inode::{encode, range_of};
-use crate::inos::{InoRange, Inos};
-use crate::known_limits::InlineLimits;
+use crate::features::snapshots::{Coverage, LastRun};
+use crate::features::usage::Ledger;
+use crate::features::usage::unnamed_size;
+use crate::files::block_reason::BlockReason;
+use crate::files::handles::{HandleChange, Handles};
+use crate::files::inos::{InoRange, Inos};
+use crate::files::object_writers::{EndedWriters, WriterEnd};
+use crate::inline::known_limits::InlineLimits;
+use crate::inline::placement::Placement;
 use crate::leases::Journals;
-use crate::object_writers::{EndedWriters, WriterEnd};
-use crate::placement::Placement;
-use crate::records::Key;
-use crate::snapshots::{Coverage, LastRun};
-use crate::subtree_bounds::SubtreeBounds;
-use crate::usage::Ledger;
-use crate::usage::unnamed_size;
+use crate::store::inode::{encode, range_of};
+use crate::store::records::Key;
+use crate::subtree::bounds::SubtreeBounds;
+use crate::subtree::cross_subtree::locks::Locks;
+use crate::subtree::cross_subtree::types::Holders;
+use crate::subtree::heat::Heat;
 
 /// Bit that marks the pins of spills. No inode number has this bit.
 const SPILL_PIN: u64 = 1 << 63;

@@ -40,11 +40,7 @@ fn never_promoted() -> Error {
 }
 
 /// Refuses a hold for which a directory must not become a subtree. Only a promoted one gets a snapshot for a reader (R159).
-pub(crate) fn check_hold(
-    change: Change,
-    is_root: bool,
-    first_after_promotion: u32,
-) -> Result<Change, Error> {
+pub(crate) fn check_hold(change: Change, is_root: bool, first_after_promotion: u32) -> Result<Change, Error> {
     match change {
         Change::Hold(1..) if !is_root => Err(super::removed()),
         Change::Hold(0) if !is_root && first_after_promotion == 0 => Err(never_promoted()),

@@ -3,6 +3,33 @@
 //! Message handlers only queue. Turns do the work, so that requests of many connections run together and no turn holds
 //! the rank's thread for longer than a slice (R27). Work that waits for something outside runs in a task, and its
 //! result comes back as an [`Event`].
+//!
+//! | module | contents |
+//! |---|---|
+//! | `messages`, `tasks` | messages to the actor; its work outside the turns |
+//! | `deps`, `map_view` | the services of the rank; the cluster map as the actor sees it |
+//! | `job`, `jobs`, `run_queue` | an operation; all operations that can run or wait; their order |
+//! | `turn`, `outcomes` | a turn; commits and replies after an operation |
+//! | `clients`, `replies` | requests of sessions; replies that wait until their state is durable (I2) |
+//! | `permits`, `user_limits` | the tokens in an answer (R76); the limits of a user (R88) |
+//! | `load_report`, `errors`, `stop` | the load for the balancer; errors that ask for a retry; the end of the actor |
+
+pub(super) mod clients;
+pub(super) mod deps;
+pub(super) mod errors;
+pub(super) mod job;
+pub(super) mod jobs;
+pub(super) mod load_report;
+pub(super) mod map_view;
+pub(super) mod messages;
+pub(super) mod outcomes;
+pub(super) mod permits;
+pub(super) mod replies;
+pub(super) mod run_queue;
+pub(super) mod stop;
+pub(super) mod tasks;
+pub(super) mod turn;
+pub(super) mod user_limits;
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -17,37 +44,37 @@ use pando_mds_core::Namespace;
 use pando_proto::Error;
 use tokio::sync::{mpsc, oneshot};
 
-use super::ActorDeps;
-use super::cache_copy::CacheCopy;
-use super::commits::Commits;
-use super::counting::{Counting, check_merge};
-use super::cut::{CutEvent, Cuts};
-use super::fetches::Fetches;
-use super::fill_shard::FillShard;
-use super::fills::Fills;
-use super::freezer::{FreezeEvent, Freezer};
-use super::inherited_limits::LimitCheck;
-use super::inos::InoRequests;
-use super::jobs::Jobs;
-use super::leases::Leases;
-use super::load_report::LoadReport;
-use super::map_view::MapView;
-use super::messages::{
+use self::jobs::Jobs;
+use self::load_report::LoadReport;
+use self::map_view::MapView;
+use self::messages::{
     AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, Event, Export, Freeze, HolderRequest, KeptAlive,
     MapChanged, Release, Repair, ResolveDirectory, Stop, Submit, Synchronize, Thaw,
 };
-use super::orphans::Orphans;
-use super::pool_reads::PoolReads;
-use super::purges::Purges;
-use super::quotas::QuotaReports;
-use super::reclaims::Reclaims;
-use super::relief::Relief;
-use super::replies::Replies;
-use super::spills::Spills;
-use super::splitter::Splitter;
-use super::tasks::Tasks;
-use super::transactions::{Prepare, Transactions};
-use super::writers::Writers;
+use self::replies::Replies;
+use self::tasks::Tasks;
+use super::ActorDeps;
+use super::borders::cache_copy::CacheCopy;
+use super::borders::freezer::{FreezeEvent, Freezer};
+use super::borders::splitter::Splitter;
+use super::borders::transactions::{Prepare, Transactions};
+use super::features::counting::{Counting, check_merge};
+use super::features::cut::{CutEvent, Cuts};
+use super::features::fills::Fills;
+use super::features::pool_reads::PoolReads;
+use super::features::quotas::QuotaReports;
+use super::features::writers::Writers;
+use super::files::orphans::Orphans;
+use super::files::purges::Purges;
+use super::files::reclaims::Reclaims;
+use super::inline::fill_shard::FillShard;
+use super::inline::inherited_limits::LimitCheck;
+use super::inline::relief::Relief;
+use super::inline::spills::Spills;
+use super::leases::Leases;
+use super::store::commits::Commits;
+use super::store::fetches::Fetches;
+use super::store::inos::InoRequests;
 use crate::background;
 use crate::command::SubtreeCommand;
 use crate::dedup::Dedup;

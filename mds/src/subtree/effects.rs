@@ -3,18 +3,18 @@
 //!
 //! | module | part |
 //! |---|---|
-//! | `commits` | [`Commits`](super::commits::Commits) |
-//! | `cuts` | [`Cuts`](super::cut::Cuts) |
-//! | `fetches` | [`Fetches`](super::fetches::Fetches) |
-//! | `fills` | [`Fills`](super::fills::Fills) |
-//! | `freezer` | [`Freezer`](super::freezer::Freezer) |
+//! | `commits` | [`Commits`](super::store::commits::Commits) |
+//! | `cuts` | [`Cuts`](super::features::cut::Cuts) |
+//! | `fetches` | [`Fetches`](super::store::fetches::Fetches) |
+//! | `fills` | [`Fills`](super::features::fills::Fills) |
+//! | `freezer` | [`Freezer`](super::borders::freezer::Freezer) |
 //! | `leases`, `logs` | [`Leases`](super::leases::Leases) |
-//! | `orphans` | [`Orphans`](super::orphans::Orphans) |
-//! | `purges` | [`Purges`](super::purges::Purges) |
-//! | `relief` | [`Relief`](super::relief::Relief) |
-//! | `spills` | [`Spills`](super::spills::Spills) |
-//! | `transactions`, `coordinator`, `participant` | [`Transactions`](super::transactions::Transactions) |
-//! | `usage` | [`Counting`](super::counting::Counting), [`QuotaReports`](super::quotas::QuotaReports) |
+//! | `orphans` | [`Orphans`](super::files::orphans::Orphans) |
+//! | `purges` | [`Purges`](super::files::purges::Purges) |
+//! | `relief` | [`Relief`](super::inline::relief::Relief) |
+//! | `spills` | [`Spills`](super::inline::spills::Spills) |
+//! | `transactions`, `coordinator`, `participant` | [`Transactions`](super::borders::transactions::Transactions) |
+//! | `usage` | [`Counting`](super::features::counting::Counting), [`QuotaReports`](super::features::quotas::QuotaReports) |
 
 mod commits;
 mod coordinator;

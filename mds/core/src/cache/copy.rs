@@ -7,7 +7,7 @@ use pando_proto::Ino;
 
 use super::names::Names;
 use super::{Cache, Slot};
-use crate::inode::{Dentry, Inode};
+use crate::store::inode::{Dentry, Inode};
 
 impl Cache {
     /// True if another record may be imported. After the first refusal, directories of the copy are no longer marked as

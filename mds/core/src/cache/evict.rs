@@ -12,8 +12,8 @@ use pando_proto::Ino;
 use super::names::{Name, Names};
 use super::records::Measured as _;
 use super::{Cache, Node, Slot};
-use crate::inos::InoRange;
-use crate::records::Key;
+use crate::files::inos::InoRange;
+use crate::store::records::Key;
 
 /// Number of names that one step examines.
 const NAMES_PER_STEP: usize = 64;

@@ -7,10 +7,10 @@ use pando_proto::{Error, Ino, is_file_name};
 use super::names::Names;
 use super::{Cache, Slot, names_of};
 use crate::api::{Fetch, FetchToken, Fetched};
-use crate::inode::{self, Dentry, Inode};
-use crate::interrupt::corrupt;
-use crate::records::Key;
-use crate::snapshots::{DerivedNames, Extent};
+use crate::features::snapshots::{DerivedNames, Extent};
+use crate::operation::interrupt::corrupt;
+use crate::store::inode::{self, Dentry, Inode};
+use crate::store::records::Key;
 use std::sync::Arc;
 
 impl Cache {

@@ -10,7 +10,7 @@ use rustc_hash::FxHashMap;
 use super::names::State;
 use super::records::Scan;
 use super::{Cache, Slot};
-use crate::inos::InoRange;
+use crate::files::inos::InoRange;
 
 /// Scan of a cache for inodes of other subtrees.
 #[derive(Debug)]

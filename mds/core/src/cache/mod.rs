@@ -7,6 +7,7 @@
 mod balance;
 pub(crate) mod change_log;
 mod copy;
+pub(crate) mod delta;
 mod evict;
 mod ghosts;
 mod install;
@@ -25,8 +26,8 @@ use pando_proto::Ino;
 use rustc_hash::FxHashMap;
 
 use crate::api::{BatchId, CacheCounters, CacheUsage};
-use crate::inode::{self, Dentry, Inode};
-use crate::inos::InoRange;
+use crate::files::inos::InoRange;
+use crate::store::inode::{self, Dentry, Inode};
 use balance::{Balance, MARGIN_SHARE};
 use change_log::{ChangeLog, ChangedItem};
 use names::{Names, Stamp};

@@ -10,7 +10,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use bytes::Bytes;
 
 use crate::api::BatchId;
-use crate::inode::Dentry;
+use crate::store::inode::Dentry;
 
 /// Time at which a record last changed or became durable.
 #[derive(Clone, Copy, Debug, Default)]

@@ -7,7 +7,7 @@ use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 
 use crate::api::Fetch;
-use crate::records::Key;
+use crate::store::records::Key;
 
 type Pages = SmallVec<(Bytes, u32), 2>;
 

@@ -8,8 +8,8 @@ use rustc_hash::FxHashMap;
 
 use super::records::Scan;
 use super::{Cache, LARGE_DIR_SHARE, Slot};
-use crate::inode::is_dir;
-use crate::inos::InoRange;
+use crate::files::inos::InoRange;
+use crate::store::inode::is_dir;
 
 /// Subtree to which an inode belongs after the split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use crate::Namespace;
 use crate::api::{Change, Outcome};
-use crate::inode::{is_dir, range_of};
+use crate::store::inode::{is_dir, range_of};
 
 /// Returns the directory whose lease covers an inode. No lease covers an inode without a name.
 pub fn covering_dir(ino: Ino, inode: &InodeRecord) -> Option<Ino> {

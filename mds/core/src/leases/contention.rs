@@ -108,8 +108,7 @@ impl Contention {
 
     /// Returns true if the conflicts limit no lease any more.
     pub fn is_over(&self, now: Duration) -> bool {
-        now >= self.no_lease_until.max(self.no_exclusive_until).max(self.locking_until)
-            && !self.has_writers(now)
+        now >= self.no_lease_until.max(self.no_exclusive_until).max(self.locking_until) && !self.has_writers(now)
     }
 
     /// Returns true if a session has lately waited for its turn.

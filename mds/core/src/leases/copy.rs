@@ -19,9 +19,11 @@ use super::{Access, MAX_MORE_FILES, MAX_MORE_INODES, covering_dir};
 use crate::api::{BatchId, Change, Context, Fetch, FetchToken, Fetched, Outcome};
 use crate::cache::Slot;
 use crate::cache::names::State as NameState;
-use crate::inode::Dentry;
-use crate::records::Key;
-use crate::{Config, Namespace, data, inode};
+use crate::files::data;
+use crate::store::inode;
+use crate::store::inode::Dentry;
+use crate::store::records::Key;
+use crate::{Config, Namespace};
 
 /// Inodes that one search for missing records examines.
 const MAX_SEARCHED: usize = 4 * MAX_MORE_FILES;
@@ -296,7 +298,7 @@ impl LeasedCopy {
             if inode::in_objects(inode) && placement.object_size > 0 {
                 (inode.pool, inode.object_size) = (placement.pool, placement.object_size);
                 inode.generation = placement.generation;
-                crate::object_history::raise_losses_before(inode, placement.losses_before);
+                crate::files::object_history::raise_losses_before(inode, placement.losses_before);
             }
         });
     }

@@ -7,16 +7,16 @@ use smallvec::SmallVec;
 
 use super::{MAX_MORE_BODY_BYTES, MAX_MORE_FILES, MAX_MORE_INODES, covering_dir};
 use crate::Namespace;
-use crate::acl::has_acl;
 use crate::api::{Context, Fetch, Reads};
-use crate::data::check_writable;
-use crate::inode::{Dentry, Inode, encode_body, encode_dentry, in_objects, is_dir, is_file, shared_objects};
-use crate::interrupt::{Interrupt, OpResult};
+use crate::features::repair::lost_bytes;
+use crate::features::repair::lost_parts::check_whole;
+use crate::files::data::check_writable;
+use crate::operation::acl::has_acl;
+use crate::operation::interrupt::{Interrupt, OpResult};
+use crate::operation::view::{SMALL_DIRECTORY, View, leased_record};
 use crate::ops::create::spread_levels;
-use crate::records::Key;
-use crate::repair::lost_bytes;
-use crate::repair::lost_parts::check_whole;
-use crate::view::{SMALL_DIRECTORY, View, leased_record};
+use crate::store::inode::{Dentry, Inode, encode_body, encode_dentry, in_objects, is_dir, is_file, shared_objects};
+use crate::store::records::Key;
 
 /// A grant takes the inodes of directory entries until their records have so many bytes.
 const MAX_INODE_BYTES: usize = 256 << 10;

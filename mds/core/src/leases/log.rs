@@ -15,12 +15,12 @@ use pando_proto::{ClientId, Errno, Ino, MAX_INLINE_BYTES, ShardId};
 use super::MAX_LATER_CHANGES;
 use crate::Namespace;
 use crate::api::{ClientChoices, Context, Outcome};
-use crate::data::{self, check_readable, check_writable};
-use crate::inode::{Inode, end_kept_tag, in_objects, is_file, placement, touch_content};
-use crate::interrupt::{Interrupt, OpResult, invalid};
-use crate::object_history::{MAX_WRITTEN_RANGES, ranges_in};
+use crate::files::data::{self, check_readable, check_writable};
+use crate::files::object_history::{MAX_WRITTEN_RANGES, ranges_in};
+use crate::operation::interrupt::{Interrupt, OpResult, invalid};
+use crate::operation::view::View;
 use crate::ops::{set_attr, write_file};
-use crate::view::View;
+use crate::store::inode::{Inode, end_kept_tag, in_objects, is_file, placement, touch_content};
 
 impl Context {
     /// Returns the context in which an entry of a session's log runs.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use pando_proto::mds::LogRecord;
 
 use super::MAX_SKIPPED_RANGES;
-use crate::inode::encode;
+use crate::store::inode::encode;
 
 /// See the [module](self). A log uses its numbers in order, unless one entry overtakes another (R41).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl LogInos {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pipeline::redo::decode_record;
+    use crate::store::pipeline::redo::decode_record;
 
     #[test]
     fn r20_each_number_can_be_used_once_in_any_order_also_after_a_takeover() {

@@ -2,9 +2,9 @@
 
 use pando_proto::mds::{AccessRequest, AccessResponse};
 
-use crate::interrupt::{OpResult, invalid};
-use crate::permission::Credentials;
-use crate::resolve::{Tree, find};
+use crate::operation::interrupt::{OpResult, invalid};
+use crate::operation::permission::Credentials;
+use crate::operation::resolve::{Tree, find};
 
 pub(crate) fn run(tree: &mut impl Tree, request: &AccessRequest) -> OpResult<AccessResponse> {
     if request.mask > 7 {

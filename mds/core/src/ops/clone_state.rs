@@ -8,14 +8,14 @@ use pando_proto::mds::{
 };
 use pando_proto::{Errno, Error};
 
-use crate::clones::drafts::{check_own_draft, join};
-use crate::clones::replacement::{is_remains, reveal_remains};
-use crate::clones::{advanced, new_end, released, renewed};
-use crate::inode::Inode;
-use crate::interrupt::{OpResult, invalid};
-use crate::permission::{Credentials, READ};
-use crate::resolve::{find, find_dir};
-use crate::view::View;
+use crate::features::clones::drafts::{check_own_draft, join};
+use crate::features::clones::replacement::{is_remains, reveal_remains};
+use crate::features::clones::{advanced, new_end, released, renewed};
+use crate::operation::interrupt::{OpResult, invalid};
+use crate::operation::permission::{Credentials, READ};
+use crate::operation::resolve::{find, find_dir};
+use crate::operation::view::View;
+use crate::store::inode::Inode;
 
 pub(crate) fn change(view: &mut View<'_>, request: &ChangeCloneRequest) -> OpResult<ChangeCloneResponse> {
     let who = Credentials::new(request.caller.as_ref());

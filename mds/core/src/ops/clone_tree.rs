@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::clones::drafts::as_draft;
-use crate::clones::new_end;
-use crate::clones::replacement::{create_draft, replace};
-use crate::data::{check_unblocked, need_spill};
-use crate::inode::{in_objects, is_file, touch_content, unfilled};
-use crate::resolve::find;
+use crate::features::clones::drafts::as_draft;
+use crate::features::clones::new_end;
+use crate::features::clones::replacement::{create_draft, replace};
+use crate::files::data::{check_unblocked, need_spill};
+use crate::operation::resolve::find;
+use crate::store::inode::{in_objects, is_file, touch_content, unfilled};
 use pando_proto::mds::{
     CloneEnd, CloneState, CloneTreeRequest, CloneTreeResponse, DraftKind, UnshareRequest, UnshareResponse,
 };
@@ -17,14 +17,14 @@ use pando_proto::random::mix;
 use pando_proto::{Errno, Error, Ino, MAX_PATH_BYTES, Reason};
 
 use super::create::{NewMode, create_inode};
-use crate::inode::{Inode, attr, is_dir};
-use crate::interrupt::{OpResult, invalid};
-use crate::permission::Credentials;
-use crate::repair::lost_parts::check_whole;
-use crate::resolve::entry;
-use crate::snapshots::{add_link_salt, apply_link_rule, copy_for, put_pin, takers_of, without_origin};
-use crate::trash::retention;
-use crate::view::{MAX_DEPTH, View};
+use crate::features::repair::lost_parts::check_whole;
+use crate::features::snapshots::{add_link_salt, apply_link_rule, copy_for, put_pin, takers_of, without_origin};
+use crate::features::trash::retention;
+use crate::operation::interrupt::{OpResult, invalid};
+use crate::operation::permission::Credentials;
+use crate::operation::resolve::entry;
+use crate::operation::view::{MAX_DEPTH, View};
+use crate::store::inode::{Inode, attr, is_dir};
 
 /// Each clone of a clone by another user adds a taker to its directories.
 const MAX_TAKERS: usize = 16;

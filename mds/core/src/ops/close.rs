@@ -11,11 +11,11 @@ use super::remove::delete_inode_and_data;
 use super::size::apply_report;
 use crate::Namespace;
 use crate::api::{Context, Outcome};
-use crate::handles::HandleChange;
-use crate::inode::{attr, placement};
-use crate::interrupt::OpResult;
-use crate::object_writers::WriterEnd;
-use crate::view::View;
+use crate::files::handles::HandleChange;
+use crate::files::object_writers::WriterEnd;
+use crate::operation::interrupt::OpResult;
+use crate::operation::view::View;
+use crate::store::inode::{attr, placement};
 
 pub(crate) fn run(view: &mut View<'_>, request: &CloseRequest) -> OpResult<CloseResponse> {
     let handle = view.handle(request.handle, request.ino)?;
@@ -56,7 +56,7 @@ fn remove_orphan_step(view: &mut View<'_>, ino: Ino) -> OpResult<()> {
         }
         Some(inode) => delete_inode_and_data(view, ino, &inode, true),
         None => {
-            view.put_record(crate::records::Key::Orphan(ino), None);
+            view.put_record(crate::store::records::Key::Orphan(ino), None);
             Ok(())
         }
     }

@@ -3,8 +3,8 @@
 use pando_proto::mds::{Attr, Condition, Digest};
 use pando_proto::{Errno, Error, Ino};
 
-use crate::inode::{Inode, attr};
-use crate::interrupt::{Interrupt, OpResult};
+use crate::operation::interrupt::{Interrupt, OpResult};
+use crate::store::inode::{Inode, attr};
 
 /// Checks a condition against the inode that a name has.
 pub(super) fn check(condition: Option<&Condition>, found: Option<(Ino, &Inode)>) -> OpResult<()> {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use pando_proto::mds::{DataHome, FileKind};
 use pando_proto::{Errno, Ino, ShardId};
 
-use crate::inode::{Dentry, Inode, MODE_BITS, S_ISGID, touch_content};
-use crate::interrupt::OpResult;
-use crate::permission::{Credentials, EXECUTE, WRITE};
-use crate::resolve::Entry;
-use crate::view::View;
+use crate::operation::interrupt::OpResult;
+use crate::operation::permission::{Credentials, EXECUTE, WRITE};
+use crate::operation::resolve::Entry;
+use crate::operation::view::View;
+use crate::store::inode::{Dentry, Inode, MODE_BITS, S_ISGID, touch_content};
 
 /// Directories at most this deep are spread; the root has depth 0.
 const SPREAD_DEPTH: u32 = 2;
@@ -96,7 +96,7 @@ pub(super) fn new_inode(
         home: if kind == FileKind::File { DataHome::Inline } else { DataHome::Unspecified } as i32,
         ..Inode::default()
     };
-    crate::acl::inherit(&mut inode, dir, wanted.umask);
+    crate::operation::acl::inherit(&mut inode, dir, wanted.umask);
     inode
 }
 

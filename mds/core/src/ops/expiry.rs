@@ -3,11 +3,11 @@
 use pando_proto::mds::{ExpiredFile, GetExpiryRequest, GetExpiryResponse, SetExpiryRequest, SetExpiryResponse};
 use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
 
-use crate::inode::Inode;
-use crate::interrupt::OpResult;
-use crate::permission::{Credentials, READ};
-use crate::resolve::find_dir;
-use crate::view::View;
+use crate::operation::interrupt::OpResult;
+use crate::operation::permission::{Credentials, READ};
+use crate::operation::resolve::find_dir;
+use crate::operation::view::View;
+use crate::store::inode::Inode;
 
 pub(crate) fn get(view: &mut View<'_>, request: &GetExpiryRequest) -> OpResult<GetExpiryResponse> {
     let mut ino = view.root();

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use pando_proto::mds::{GetInlineLimitRequest, GetInlineLimitResponse};
 use pando_proto::{AUTOMATIC_INLINE_LIMIT, Errno, Ino, MAX_INLINE_BYTES};
 
-use crate::inline_limits::own_limit;
-use crate::inode::{Inode, is_dir, touch_settings};
-use crate::interrupt::{OpResult, invalid};
-use crate::permission::Credentials;
-use crate::resolve::find_dir;
-use crate::view::View;
+use crate::inline::limits::own_limit;
+use crate::operation::interrupt::{OpResult, invalid};
+use crate::operation::permission::Credentials;
+use crate::operation::resolve::find_dir;
+use crate::operation::view::View;
+use crate::store::inode::{Inode, is_dir, touch_settings};
 
 /// Name of the extended attribute. Its value is a number of bytes, in decimal digits, or [`AUTO`].
 pub(crate) const XATTR: &[u8] = b"pando.inline_limit";

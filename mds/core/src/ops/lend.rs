@@ -7,15 +7,15 @@ use pando_proto::mds::{BorrowRequest, BorrowResponse, LendRequest, LendResponse,
 use pando_proto::{ClientId, Errno};
 
 use super::flag;
-use crate::data::{check_unblocked, clear_privileges};
-use crate::inode::{Inode, attr, encode, in_objects, is_file, touch_content};
-use crate::interrupt::OpResult;
-use crate::permission::{Credentials, READ, WRITE};
-use crate::records::{Key, VersionKind};
-use crate::repair::lost_parts::check_whole;
-use crate::resolve::find;
-use crate::snapshots::put_pin;
-use crate::view::View;
+use crate::features::repair::lost_parts::check_whole;
+use crate::features::snapshots::put_pin;
+use crate::files::data::{check_unblocked, clear_privileges};
+use crate::operation::interrupt::OpResult;
+use crate::operation::permission::{Credentials, READ, WRITE};
+use crate::operation::resolve::find;
+use crate::operation::view::View;
+use crate::store::inode::{Inode, attr, encode, in_objects, is_file, touch_content};
+use crate::store::records::{Key, VersionKind};
 
 /// Keeps the present objects of a file, and begins a new vintage.
 pub(crate) fn lend(view: &mut View<'_>, request: &LendRequest) -> OpResult<LendResponse> {

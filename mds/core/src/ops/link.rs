@@ -6,15 +6,15 @@ use bytes::Bytes;
 use pando_proto::mds::{LinkRequest, LinkResponse};
 use pando_proto::{Errno, Ino};
 
-use crate::cross_subtree::plan;
-use crate::data::check_writable;
-use crate::handles::HandleChange;
-use crate::inode::{Dentry, Inode, attr, is_dir, touch, touch_content};
-use crate::interrupt::OpResult;
-use crate::permission::{Credentials, EXECUTE, WRITE};
-use crate::records::Key;
-use crate::resolve::{Entry, Pair, entry, find, resolve_pair};
-use crate::view::View;
+use crate::files::data::check_writable;
+use crate::files::handles::HandleChange;
+use crate::operation::interrupt::OpResult;
+use crate::operation::permission::{Credentials, EXECUTE, WRITE};
+use crate::operation::resolve::{Entry, Pair, entry, find, resolve_pair};
+use crate::operation::view::View;
+use crate::store::inode::{Dentry, Inode, attr, is_dir, touch, touch_content};
+use crate::store::records::Key;
+use crate::subtree::cross_subtree::plan;
 
 pub(crate) fn run(view: &mut View<'_>, request: &LinkRequest) -> OpResult<LinkResponse> {
     let who = Credentials::new(request.caller.as_ref());

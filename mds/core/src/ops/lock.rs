@@ -7,10 +7,10 @@ use pando_proto::{ClientId, Errno, Ino};
 
 use crate::Namespace;
 use crate::api::LockLimit;
-use crate::interrupt::{OpResult, invalid};
-use crate::permission::Credentials;
-use crate::resolve::find;
-use crate::view::View;
+use crate::operation::interrupt::{OpResult, invalid};
+use crate::operation::permission::Credentials;
+use crate::operation::resolve::find;
+use crate::operation::view::View;
 
 /// Largest number of locked ranges of a file (ENOLCK beyond). One user may have half of them (R88).
 const MAX_LOCKS: usize = 2048;
@@ -48,7 +48,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &LockRequest) -> OpResult<LockRe
         return Err(Errno::ENOLCK.into());
     }
     if locks != inode.locks {
-        view.put_inode(ino, Arc::new(crate::inode::Inode { locks, ..(*inode).clone() }));
+        view.put_inode(ino, Arc::new(crate::store::inode::Inode { locks, ..(*inode).clone() }));
     }
     Ok(LockResponse { conflict })
 }

@@ -8,11 +8,11 @@ use pando_proto::mds::{DataHome, FileKind, MkdirRequest, MkdirResponse};
 use super::create::{NewMode, create_inode};
 use crate::Namespace;
 use crate::api::{Change, Context};
-use crate::inode::{Inode, S_ISGID, S_ISUID, attr};
-use crate::interrupt::OpResult;
-use crate::permission::Credentials;
-use crate::resolve::entry;
-use crate::view::View;
+use crate::operation::interrupt::OpResult;
+use crate::operation::permission::Credentials;
+use crate::operation::resolve::entry;
+use crate::operation::view::View;
+use crate::store::inode::{Inode, S_ISGID, S_ISUID, attr};
 
 pub(crate) fn run(view: &mut View<'_>, request: &MkdirRequest) -> OpResult<MkdirResponse> {
     let who = Credentials::new(request.caller.as_ref());

@@ -6,11 +6,11 @@ use pando_proto::Errno;
 use pando_proto::mds::{FileKind, MknodRequest, MknodResponse};
 
 use super::create::{NewMode, create_inode};
-use crate::inode::attr;
-use crate::interrupt::{OpResult, invalid};
-use crate::permission::Credentials;
-use crate::resolve::entry;
-use crate::view::View;
+use crate::operation::interrupt::{OpResult, invalid};
+use crate::operation::permission::Credentials;
+use crate::operation::resolve::entry;
+use crate::operation::view::View;
+use crate::store::inode::attr;
 
 pub(crate) fn run(view: &mut View<'_>, request: &MknodRequest) -> OpResult<MknodResponse> {
     let is_device = match request.kind() {

@@ -45,9 +45,9 @@ use pando_proto::mds::{Operation, OperationResult, Target};
 
 use crate::Namespace;
 use crate::api::{Context, Outcome};
-use crate::interrupt::{OpResult, invalid};
-use crate::resolve::Tree;
-use crate::view::View;
+use crate::operation::interrupt::{OpResult, invalid};
+use crate::operation::resolve::Tree;
+use crate::operation::view::View;
 
 impl Namespace {
     /// Decides an operation. Changes nothing but the order of the LRU lists.
@@ -113,8 +113,8 @@ fn run(view: &mut View<'_>, operation: &Operation) -> Outcome {
         Some(Op::Reclaim(r)) => (reclaim::run(v, r).map(Reply::Reclaim), None),
     };
     let step = step.and_then(|reply| {
-        crate::snapshots::keep_for_writer(view, operation, &reply)?;
-        crate::object_writers::mark_written_file(view, operation.op.as_ref())?;
+        crate::features::snapshots::keep_for_writer(view, operation, &reply)?;
+        crate::files::object_writers::mark_written_file(view, operation.op.as_ref())?;
         view.locate_linked()?;
         Ok(OperationResult { result: Some(reply) })
     });

@@ -8,18 +8,17 @@ use pando_proto::{ClientId, Errno, Ino};
 
 use super::create::{NewMode, create_inode, create_unnamed};
 use super::flag;
-use crate::data::{
-    check_not_running, check_readable, check_unguarded, check_writable, clear_privileges, grant,
-    set_size, use_objects,
+use crate::features::repair::lost_parts::check_whole;
+use crate::files::data::{
+    check_not_running, check_readable, check_unguarded, check_writable, clear_privileges, grant, set_size, use_objects,
 };
-use crate::handles::{HANDLE_BYTES, Handle, HandleChange};
-use crate::inline_limits::directory_of;
-use crate::inode::{Inode, attr, in_objects, is_dir, is_file, is_symlink, placement, touch, touch_content};
-use crate::interrupt::{Interrupt, OpResult, invalid};
-use crate::permission::{Credentials, READ, WRITE};
-use crate::repair::lost_parts::check_whole;
-use crate::resolve::{Entry, Resolved, find_dir, local_inode, walk, walk_to_create};
-use crate::view::View;
+use crate::files::handles::{HANDLE_BYTES, Handle, HandleChange};
+use crate::inline::limits::directory_of;
+use crate::operation::interrupt::{Interrupt, OpResult, invalid};
+use crate::operation::permission::{Credentials, READ, WRITE};
+use crate::operation::resolve::{Entry, Resolved, find_dir, local_inode, walk, walk_to_create};
+use crate::operation::view::View;
+use crate::store::inode::{Inode, attr, in_objects, is_dir, is_file, is_symlink, placement, touch, touch_content};
 
 /// All handles together may take this part of the budget (I8).
 const HANDLE_SHARE: u64 = 4;

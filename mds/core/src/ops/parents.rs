@@ -8,10 +8,10 @@ use pando_proto::{Errno, Ino, MAX_NAME_BYTES, is_file_name, snapshots};
 
 use super::create::{NewMode, create_inode};
 use super::remove::{drop_directory, drop_name};
-use crate::interrupt::{Interrupt, OpResult};
-use crate::permission::Credentials;
-use crate::resolve::{Entry, first_missing};
-use crate::view::View;
+use crate::operation::interrupt::{Interrupt, OpResult};
+use crate::operation::permission::Credentials;
+use crate::operation::resolve::{Entry, first_missing};
+use crate::operation::view::View;
 
 /// The mode of an implicit directory, before the umask or a default ACL limits it.
 const MODE: u32 = 0o777;

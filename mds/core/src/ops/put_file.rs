@@ -13,18 +13,18 @@ use super::parents::MissingParents;
 use super::remove::{drop_link, drop_name};
 use super::write_file::check_limit;
 use super::{condition, xattr};
-use crate::acl;
-use crate::cross_subtree::check::check_victim;
-use crate::cross_subtree::plan::load_target;
-use crate::data::check_writable;
-use crate::inode::{
+use crate::files::data::check_writable;
+use crate::files::object_writers::may_be_written;
+use crate::operation::acl;
+use crate::operation::interrupt::{OpResult, invalid};
+use crate::operation::permission::{Credentials, EXECUTE, READ, WRITE};
+use crate::operation::resolve::{Entry, Resolved, Tree, entry, find_dir, remote_owner, walk};
+use crate::operation::view::View;
+use crate::store::inode::{
     Dentry, Inode, S_ISGID, S_ISUID, attr, is_dir, is_file, is_primary, set_name, touch, touch_content,
 };
-use crate::interrupt::{OpResult, invalid};
-use crate::object_writers::may_be_written;
-use crate::permission::{Credentials, EXECUTE, READ, WRITE};
-use crate::resolve::{Entry, Resolved, Tree, entry, find_dir, remote_owner, walk};
-use crate::view::View;
+use crate::subtree::cross_subtree::check::check_victim;
+use crate::subtree::cross_subtree::plan::load_target;
 
 pub(crate) fn run(view: &mut View<'_>, request: &PutFileRequest) -> OpResult<PutFileResponse> {
     let who = Credentials::new(request.caller.as_ref());

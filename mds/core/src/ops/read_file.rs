@@ -3,10 +3,10 @@
 use pando_proto::Errno;
 use pando_proto::mds::{ReadFileRequest, ReadFileResponse};
 
-use crate::inode::{content_id, in_objects, is_dir, is_file, is_symlink};
-use crate::interrupt::OpResult;
-use crate::permission::{Credentials, READ};
-use crate::resolve::{Tree, find};
+use crate::operation::interrupt::OpResult;
+use crate::operation::permission::{Credentials, READ};
+use crate::operation::resolve::{Tree, find};
+use crate::store::inode::{content_id, in_objects, is_dir, is_file, is_symlink};
 
 pub(crate) fn run(tree: &mut impl Tree, request: &ReadFileRequest) -> OpResult<ReadFileResponse> {
     let who = Credentials::new(request.caller.as_ref());

@@ -3,10 +3,10 @@
 use pando_proto::Errno;
 use pando_proto::mds::{ReadlinkRequest, ReadlinkResponse};
 
-use crate::inode::is_symlink;
-use crate::interrupt::OpResult;
-use crate::permission::Credentials;
-use crate::resolve::{Tree, find};
+use crate::operation::interrupt::OpResult;
+use crate::operation::permission::Credentials;
+use crate::operation::resolve::{Tree, find};
+use crate::store::inode::is_symlink;
 
 pub(crate) fn run(tree: &mut impl Tree, request: &ReadlinkRequest) -> OpResult<ReadlinkResponse> {
     let who = Credentials::new(request.caller.as_ref());

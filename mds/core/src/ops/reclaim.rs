@@ -8,10 +8,10 @@ use pando_proto::{ClientId, Errno, Ino, SubtreeId};
 
 use super::flag;
 use super::open::check_handle_limits;
-use crate::handles::{Handle, HandleChange};
-use crate::inode::{is_file, is_symlink};
-use crate::interrupt::{Interrupt, OpResult, invalid};
-use crate::view::View;
+use crate::files::handles::{Handle, HandleChange};
+use crate::operation::interrupt::{Interrupt, OpResult, invalid};
+use crate::operation::view::View;
+use crate::store::inode::{is_file, is_symlink};
 
 const EXECUTE_BITS: u32 = 0o111;
 

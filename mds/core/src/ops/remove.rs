@@ -8,15 +8,15 @@ use pando_proto::generation::vintage_of;
 use pando_proto::mds::FileKind;
 use pando_proto::{Errno, Ino};
 
-use crate::clones::replacement::{Unseen, is_remains};
-use crate::cross_subtree::plan::move_to_other_link;
-use crate::data::purge_all;
-use crate::handles::HandleChange;
-use crate::inode::{Inode, in_objects, is_dir, is_file, is_primary, touch, touch_content};
-use crate::interrupt::OpResult;
-use crate::records::Key;
-use crate::trash::{extend_retention, keep_name, retention, save_inode};
-use crate::view::View;
+use crate::features::clones::replacement::{Unseen, is_remains};
+use crate::features::trash::{extend_retention, keep_name, retention, save_inode};
+use crate::files::data::purge_all;
+use crate::files::handles::HandleChange;
+use crate::operation::interrupt::OpResult;
+use crate::operation::view::View;
+use crate::store::inode::{Inode, in_objects, is_dir, is_file, is_primary, touch, touch_content};
+use crate::store::records::Key;
+use crate::subtree::cross_subtree::plan::move_to_other_link;
 
 /// Refuses a removal in a directory that has left the tree of `top`, unless that is 0 (R128).
 pub(crate) fn check_within(view: &mut View<'_>, top: u64, dir: Ino) -> OpResult<()> {
@@ -53,7 +53,7 @@ pub(crate) fn drop_link(view: &mut View<'_>, dir: Ino, name: &Bytes, ino: Ino, i
             Some((Some(subtree), dir, name)) => {
                 return move_to_other_link(view, ino, inode, (subtree, dir, name));
             }
-            None => return Err(crate::interrupt::corrupt("missing back link", ino).into()),
+            None => return Err(crate::operation::interrupt::corrupt("missing back link", ino).into()),
         }
     } else {
         view.put_link(ino, dir, name, false);
@@ -112,7 +112,7 @@ fn remove_last_link(view: &mut View<'_>, ino: Ino, inode: &Inode) -> OpResult<()
 pub(crate) fn delete_inode_and_data(view: &mut View<'_>, ino: Ino, inode: &Inode, orphan: bool) -> OpResult<()> {
     if !save_inode(view, ino, inode)? && is_file(inode) {
         // The end of a spill would write the inode again, and there is only one `p/` record for a purge.
-        crate::data::check_writable(view, ino)?;
+        crate::files::data::check_writable(view, ino)?;
         if in_objects(inode) && inode.max_size > 0 && vintage_of(inode.generation) > 0 {
             // R103: a purge would copy each object that versions may read.
             view.leave_content(ino);

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use pando_proto::mds::{FileKind, RenameMode, RenameRequest, RenameResponse, Target};
 use pando_proto::{Errno, Ino};
 
-use crate::clones::replacement::is_remains;
-use crate::cross_subtree::check;
-use crate::cross_subtree::plan::{self, DentryTarget, MovedName, dentry_target, load_target};
-use crate::data::check_unblocked;
-use crate::inode::{Dentry, Inode, is_dir, is_primary, raise_version, set_name, touch, touch_content};
-use crate::interrupt::{Interrupt, OpResult, corrupt, invalid};
-use crate::permission::{Credentials, EXECUTE, WRITE};
-use crate::resolve::{Entry, Pair, Resolved, resolve_pair, walk_to_name};
-use crate::view::{MAX_DEPTH, View};
+use crate::features::clones::replacement::is_remains;
+use crate::files::data::check_unblocked;
+use crate::operation::interrupt::{Interrupt, OpResult, corrupt, invalid};
+use crate::operation::permission::{Credentials, EXECUTE, WRITE};
+use crate::operation::resolve::{Entry, Pair, Resolved, resolve_pair, walk_to_name};
+use crate::operation::view::{MAX_DEPTH, View};
+use crate::store::inode::{Dentry, Inode, is_dir, is_primary, raise_version, set_name, touch, touch_content};
+use crate::subtree::cross_subtree::check;
+use crate::subtree::cross_subtree::plan::{self, DentryTarget, MovedName, dentry_target, load_target};
 
 pub(crate) fn run(view: &mut View<'_>, request: &RenameRequest) -> OpResult<RenameResponse> {
     let mode = RenameMode::try_from(request.mode).map_err(|_| invalid("mode is a RenameMode"))?;

@@ -8,14 +8,14 @@ use pando_proto::mds::{FileKind, RmdirRequest, RmdirResponse};
 use super::clone_tree::{await_open_files, may_discard};
 use super::remove::{check_within, drop_directory, drop_name};
 use super::{condition, parents};
-use crate::clones::replacement::{is_remains, remove_remains};
-use crate::cross_subtree::plan::load_target;
-use crate::inode::{Inode, attr};
-use crate::interrupt::{Interrupt, OpResult};
-use crate::permission::Credentials;
-use crate::resolve::{End, entry, find};
-use crate::trash::note_remover;
-use crate::view::View;
+use crate::features::clones::replacement::{is_remains, remove_remains};
+use crate::features::trash::note_remover;
+use crate::operation::interrupt::{Interrupt, OpResult};
+use crate::operation::permission::Credentials;
+use crate::operation::resolve::{End, entry, find};
+use crate::operation::view::View;
+use crate::store::inode::{Inode, attr};
+use crate::subtree::cross_subtree::plan::load_target;
 
 pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<RmdirResponse> {
     let who = Credentials::new(request.caller.as_ref());

@@ -6,15 +6,15 @@ use pando_proto::mds::{SetAttrRequest, SetAttrResponse};
 use pando_proto::{Errno, Ino};
 
 use super::flag;
-use crate::data::{check_unguarded, clear_privileges, set_size};
-use crate::inode::{
+use crate::files::data::{check_unguarded, clear_privileges, set_size};
+use crate::operation::interrupt::OpResult;
+use crate::operation::permission::{Credentials, WRITE};
+use crate::operation::resolve::find;
+use crate::operation::view::View;
+use crate::store::inode::{
     Inode, MODE_BITS, S_ISGID, S_ISUID, attr, is_dir, is_file, placement, set_job_ctime, touch, touch_content,
     touch_settings,
 };
-use crate::interrupt::OpResult;
-use crate::permission::{Credentials, WRITE};
-use crate::resolve::find;
-use crate::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, request: &SetAttrRequest) -> OpResult<SetAttrResponse> {
     let who = Credentials::new(request.caller.as_ref());
@@ -25,7 +25,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &SetAttrRequest) -> OpResult<Set
     change_times(view, who, request, &inode, &mut changed)?;
     if let Some(size) = request.size.filter(|size| !request.extend_only || *size > inode.size) {
         change_size(view, who, request, ino, &inode, &mut changed, size)?;
-        crate::data::check_not_running(view, ino)?;
+        crate::files::data::check_not_running(view, ino)?;
     }
     if request.extend_only && request.mode.is_none() && is_file(&inode) {
         clear_privileges_of_allocation(view, who, request, ino, &mut changed)?;
@@ -91,7 +91,7 @@ fn change_mode(who: Credentials<'_>, request: &SetAttrRequest, inode: &mut Inode
         return Err(Errno::EPERM.into());
     }
     inode.mode = mode & MODE_BITS;
-    crate::acl::follow_mode(inode);
+    crate::operation::acl::follow_mode(inode);
     if !who.is_root() && !who.in_group(inode.gid) {
         inode.mode &= !S_ISGID;
     }

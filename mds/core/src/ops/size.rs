@@ -7,14 +7,14 @@ use pando_proto::mds::{GrantSizeRequest, GrantSizeResponse, ReportSizeRequest, R
 use pando_proto::{Errno, Ino};
 
 use super::flag;
-use crate::data::{
+use crate::files::data::{
     check_not_running, check_writable, clear_privileges, need_spill, prepare_for_write_token, set_size_and_holes,
     use_objects,
 };
-use crate::handles::{Handle, HandleChange};
-use crate::inode::{Inode, attr, in_objects, placement, touch, touch_content};
-use crate::interrupt::{Interrupt, OpResult, invalid};
-use crate::view::View;
+use crate::files::handles::{Handle, HandleChange};
+use crate::operation::interrupt::{Interrupt, OpResult, invalid};
+use crate::operation::view::View;
+use crate::store::inode::{Inode, attr, in_objects, placement, touch, touch_content};
 
 /// Bounds of the time for which a report waits for earlier appends (R60).
 const MIN_APPEND_TIME: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ pub(crate) fn grant(view: &mut View<'_>, request: &GrantSizeRequest) -> OpResult
         use_objects(view, &mut changed);
         dirty = true;
     }
-    dirty |= crate::data::grant(view, ino, &mut changed, request.size, !handle.granted)?;
+    dirty |= crate::files::data::grant(view, ino, &mut changed, request.size, !handle.granted)?;
     dirty |= prepare_for_write_token(view, &mut changed);
     if !handle.granted {
         view.change_handle(HandleChange::Granted(view.ctx.client, request.handle));
@@ -92,7 +92,7 @@ pub(crate) fn apply_report(
         return Err(invalid("a size report stays below the granted max_size and names a truncate_seq that was given"));
     }
     // R125: the truncation voids the report, and the client writes again.
-    if crate::object_history::may_report_lost_bytes(inode, view.ns.config.last_loss) {
+    if crate::files::object_history::may_report_lost_bytes(inode, view.ns.config.last_loss) {
         return Err(Interrupt::TruncateFirst(handle.ino));
     }
     check_earlier_appends(view, handle.ino, inode, report)?;

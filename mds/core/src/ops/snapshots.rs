@@ -9,11 +9,11 @@ use pando_proto::mds::{
 };
 use pando_proto::{Errno, Error, Ino};
 
-use crate::inode::{Inode, is_dir};
-use crate::interrupt::{OpResult, invalid};
-use crate::permission::{Credentials, EXECUTE, READ};
-use crate::resolve::find;
-use crate::view::View;
+use crate::operation::interrupt::{OpResult, invalid};
+use crate::operation::permission::{Credentials, EXECUTE, READ};
+use crate::operation::resolve::find;
+use crate::operation::view::View;
+use crate::store::inode::{Inode, is_dir};
 
 fn find_directory(view: &mut View<'_>, who: Credentials<'_>, target: Option<&Target>) -> OpResult<(Ino, Arc<Inode>)> {
     view.uncleared_root(target)?.map_or_else(|| find(view, who, target, true), Ok)

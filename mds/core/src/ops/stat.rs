@@ -2,9 +2,9 @@
 
 use pando_proto::mds::{StatRequest, StatResponse};
 
-use crate::interrupt::OpResult;
-use crate::permission::Credentials;
-use crate::resolve::{Tree, find};
+use crate::operation::interrupt::OpResult;
+use crate::operation::permission::Credentials;
+use crate::operation::resolve::{Tree, find};
 
 pub(crate) fn run(tree: &mut impl Tree, request: &StatRequest) -> OpResult<StatResponse> {
     let who = Credentials::new(request.caller.as_ref());

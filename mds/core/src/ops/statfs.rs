@@ -3,8 +3,8 @@
 use pando_proto::MAX_NAME_BYTES;
 use pando_proto::mds::{StatfsRequest, StatfsResponse};
 
-use crate::interrupt::OpResult;
-use crate::view::View;
+use crate::operation::interrupt::OpResult;
+use crate::operation::view::View;
 
 pub(crate) fn run(view: &mut View<'_>, _request: &StatfsRequest) -> OpResult<StatfsResponse> {
     Ok(StatfsResponse {

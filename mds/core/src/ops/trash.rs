@@ -3,10 +3,10 @@
 use pando_proto::mds::{ReadTrashRequest, ReadTrashResponse};
 use pando_proto::{Ino, MAX_NAME_BYTES, MAX_PATH_BYTES};
 
-use crate::interrupt::{OpResult, invalid};
-use crate::permission::{Credentials, EXECUTE, READ};
-use crate::resolve::find_dir;
-use crate::view::{MAX_DEPTH, View};
+use crate::operation::interrupt::{OpResult, invalid};
+use crate::operation::permission::{Credentials, EXECUTE, READ};
+use crate::operation::resolve::find_dir;
+use crate::operation::view::{MAX_DEPTH, View};
 
 /// Entries whose contents one request may ask for.
 const MAX_CONTENTS: usize = 64;

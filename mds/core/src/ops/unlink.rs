@@ -5,12 +5,12 @@ use pando_proto::mds::{FileKind, UnlinkRequest, UnlinkResponse};
 
 use super::remove::{check_within, drop_link, drop_name};
 use super::{condition, expiry, parents};
-use crate::cross_subtree::plan::{self, load_target};
-use crate::interrupt::OpResult;
-use crate::permission::Credentials;
-use crate::resolve::{entry, remote_owner};
-use crate::trash::note_remover;
-use crate::view::View;
+use crate::features::trash::note_remover;
+use crate::operation::interrupt::OpResult;
+use crate::operation::permission::Credentials;
+use crate::operation::resolve::{entry, remote_owner};
+use crate::operation::view::View;
+use crate::subtree::cross_subtree::plan::{self, load_target};
 
 pub(crate) fn run(view: &mut View<'_>, request: &UnlinkRequest) -> OpResult<UnlinkResponse> {
     let who = Credentials::new(request.caller.as_ref());

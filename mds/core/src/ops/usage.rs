@@ -3,11 +3,11 @@
 use pando_proto::Errno;
 use pando_proto::mds::{GetUsageRequest, GetUsageResponse};
 
-use crate::inode::is_dir;
-use crate::interrupt::OpResult;
-use crate::permission::{Credentials, EXECUTE, READ};
-use crate::resolve::find;
-use crate::view::View;
+use crate::operation::interrupt::OpResult;
+use crate::operation::permission::{Credentials, EXECUTE, READ};
+use crate::operation::resolve::find;
+use crate::operation::view::View;
+use crate::store::inode::is_dir;
 
 pub(crate) fn run(view: &mut View<'_>, request: &GetUsageRequest) -> OpResult<GetUsageResponse> {
     let root = view.root();

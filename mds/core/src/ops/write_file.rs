@@ -10,15 +10,15 @@ use pando_proto::{Errno, Error, Ino, MAX_INLINE_BYTES, Reason};
 
 use super::create::{NewMode, create_inode};
 use super::flag;
-use crate::data::{
+use crate::files::data::{
     check_not_running, check_unguarded, check_writable, clear_privileges, overwrite_range, stays_inline,
 };
-use crate::inline_limits::directory_of;
-use crate::inode::{Inode, attr, in_objects, is_dir, is_file, touch_content};
-use crate::interrupt::{Interrupt, OpResult, invalid};
-use crate::permission::{Credentials, WRITE};
-use crate::resolve::{Entry, Resolved, local_inode, walk, walk_to_create};
-use crate::view::View;
+use crate::inline::limits::directory_of;
+use crate::operation::interrupt::{Interrupt, OpResult, invalid};
+use crate::operation::permission::{Credentials, WRITE};
+use crate::operation::resolve::{Entry, Resolved, local_inode, walk, walk_to_create};
+use crate::operation::view::View;
+use crate::store::inode::{Inode, attr, in_objects, is_dir, is_file, touch_content};
 
 pub(crate) fn run(view: &mut View<'_>, request: &WriteFileRequest) -> OpResult<WriteFileResponse> {
     let flags = request.flags;

@@ -13,13 +13,13 @@ use pando_proto::mds::{
 use pando_proto::{Errno, Error, Ino};
 
 use super::inline_limit;
-use crate::acl::{self, is_acl};
-use crate::inode::{Inode, S_ISVTX, is_dir, is_file, touch_settings};
-use crate::interrupt::{OpResult, invalid};
-use crate::permission::{Credentials, READ, WRITE};
-use crate::repair::{LOST_BYTES_XATTR, lost_bytes, lost_parts};
-use crate::resolve::{Tree, find};
-use crate::view::View;
+use crate::features::repair::{LOST_BYTES_XATTR, lost_bytes, lost_parts};
+use crate::operation::acl::{self, is_acl};
+use crate::operation::interrupt::{OpResult, invalid};
+use crate::operation::permission::{Credentials, READ, WRITE};
+use crate::operation::resolve::{Tree, find};
+use crate::operation::view::View;
+use crate::store::inode::{Inode, S_ISVTX, is_dir, is_file, touch_settings};
 
 const MAX_NAME: usize = 255;
 const MAX_IN_PUT: usize = 64;

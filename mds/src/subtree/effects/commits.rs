@@ -8,15 +8,15 @@ use pando_proto::mds::{Completed, OperationResult};
 use crate::ownership::Ownership;
 use crate::results::{encode_remembered, error_result, is_error};
 use crate::subtree::actor::Subtree;
-use crate::subtree::commits::{CommitEffect, OnDurable};
-use crate::subtree::job::{Job, ReplyTo};
+use crate::subtree::actor::job::{Job, ReplyTo};
+use crate::subtree::actor::messages::Event;
+use crate::subtree::actor::replies::Remember;
+use crate::subtree::borders::transactions::TransactionEvent;
+use crate::subtree::files::purges::PurgeEvent;
+use crate::subtree::inline::spills::SpillEvent;
 use crate::subtree::leases::LeaseEvent;
-use crate::subtree::messages::Event;
-use crate::subtree::purges::PurgeEvent;
-use crate::subtree::replies::Remember;
-use crate::subtree::space::Space;
-use crate::subtree::spills::SpillEvent;
-use crate::subtree::transactions::TransactionEvent;
+use crate::subtree::store::commits::{CommitEffect, OnDurable};
+use crate::subtree::store::space::Space;
 use crate::takeover::{also_fenced, raise_all};
 
 impl Subtree {

@@ -10,11 +10,13 @@ use smallvec::SmallVec;
 
 use crate::results::encode;
 use crate::subtree::actor::Subtree;
-use crate::subtree::errors::overloaded;
-use crate::subtree::job::{Job, ReplyTo};
-use crate::subtree::messages::Event;
-use crate::subtree::replies::Remember;
-use crate::subtree::transactions::{Ending, Plan, Probe, ProbeDecision, Start, StartConditions, TransactionEvent};
+use crate::subtree::actor::errors::overloaded;
+use crate::subtree::actor::job::{Job, ReplyTo};
+use crate::subtree::actor::messages::Event;
+use crate::subtree::actor::replies::Remember;
+use crate::subtree::borders::transactions::{
+    Ending, Plan, Probe, ProbeDecision, Start, StartConditions, TransactionEvent,
+};
 use crate::trace::Cause;
 
 impl Subtree {

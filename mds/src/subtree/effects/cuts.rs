@@ -3,10 +3,10 @@
 use pando_proto::mon::change_snapshots_request::Change;
 
 use crate::subtree::actor::Subtree;
-use crate::subtree::cut::{CutConditions, CutEffect, CutEvent, SLACK};
-use crate::subtree::jobs::WaitFor;
+use crate::subtree::actor::jobs::WaitFor;
+use crate::subtree::actor::messages::Event;
+use crate::subtree::features::cut::{CutConditions, CutEffect, CutEvent, SLACK};
 use crate::subtree::leases::LeaseEvent;
-use crate::subtree::messages::Event;
 
 impl Subtree {
     /// Passes an event to the cuts, and carries out its effects.

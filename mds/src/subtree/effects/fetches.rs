@@ -8,10 +8,10 @@ use smallvec::SmallVec;
 
 use crate::memory::Kind;
 use crate::subtree::actor::Subtree;
-use crate::subtree::errors::overloaded;
-use crate::subtree::fetches::{FetchEffect, FetchEffects, FetchResult, shard_of};
-use crate::subtree::job::Job;
-use crate::subtree::messages::Event;
+use crate::subtree::actor::errors::overloaded;
+use crate::subtree::actor::job::Job;
+use crate::subtree::actor::messages::Event;
+use crate::subtree::store::fetches::{FetchEffect, FetchEffects, FetchResult, shard_of};
 use crate::trace::Cause;
 
 impl Subtree {

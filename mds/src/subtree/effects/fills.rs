@@ -9,10 +9,10 @@ use pando_proto::{Errno, Error, Ino};
 
 use crate::snapshots::clear;
 use crate::subtree::actor::Subtree;
-use crate::subtree::fills::{FillEffect, FillEvent, Fills};
-use crate::subtree::job::{Job, Work};
-use crate::subtree::jobs::WaitFor;
-use crate::subtree::messages::Event;
+use crate::subtree::actor::job::{Job, Work};
+use crate::subtree::actor::jobs::WaitFor;
+use crate::subtree::actor::messages::Event;
+use crate::subtree::features::fills::{FillEffect, FillEvent, Fills};
 
 /// The longest wait of a directory for its index, if the quota still allows a copy of its entries, and if it does not.
 const INDEX_WAIT_BEFORE_COPY: Duration = Duration::from_secs(10);

@@ -3,10 +3,10 @@
 use pando_mds_core::Namespace;
 
 use crate::subtree::actor::Subtree;
-use crate::subtree::errors::retry_now;
-use crate::subtree::freezer::{FreezeConditions, FreezeEffect, FreezeEvent};
+use crate::subtree::actor::errors::retry_now;
+use crate::subtree::actor::messages::{Release, Released};
+use crate::subtree::borders::freezer::{FreezeConditions, FreezeEffect, FreezeEvent};
 use crate::subtree::leases::LeaseEvent;
-use crate::subtree::messages::{Release, Released};
 
 impl Subtree {
     /// Passes an event to the freezer, and carries out its effect.

@@ -12,11 +12,11 @@ use pando_proto::mds::{Acquire, Grant, LeasedInode, LockKind, Operation};
 use pando_proto::{ClientId, Error, Ino, Reason};
 
 use crate::subtree::actor::Subtree;
-use crate::subtree::commits::OnDurable;
-use crate::subtree::job::{Job, ReplyTo, Work};
-use crate::subtree::jobs::WaitFor;
+use crate::subtree::actor::job::{Job, ReplyTo, Work};
+use crate::subtree::actor::jobs::WaitFor;
+use crate::subtree::actor::messages::{AttachHolder, Event, HolderRequest};
 use crate::subtree::leases::{Conditions, GrantDecision, LeaseEffect, LeaseEvent, Leases, fence_session};
-use crate::subtree::messages::{AttachHolder, Event, HolderRequest};
+use crate::subtree::store::commits::OnDurable;
 use crate::trace::Trace;
 
 /// Time after which the rank's own work asks again for a lease whose holder waits for space.

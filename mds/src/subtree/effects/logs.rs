@@ -10,8 +10,8 @@ use pando_proto::{ClientId, Error, Ino, ShardId};
 use crate::memory::Kind;
 use crate::session::stale_session;
 use crate::subtree::actor::Subtree;
-use crate::subtree::job::{Job, ReplyTo, Work};
-use crate::subtree::jobs::WaitFor;
+use crate::subtree::actor::job::{Job, ReplyTo, Work};
+use crate::subtree::actor::jobs::WaitFor;
 use crate::trace::{Cause, Stopwatch, Trace};
 
 /// Inode numbers that a log gets at once.

@@ -1,9 +1,9 @@
 //! Events and effects of the orphans (I7, R19).
 
 use crate::subtree::actor::Subtree;
-use crate::subtree::job::Work;
-use crate::subtree::messages::Event;
-use crate::subtree::orphans::{OrphanEffect, OrphanEvent};
+use crate::subtree::actor::job::Work;
+use crate::subtree::actor::messages::Event;
+use crate::subtree::files::orphans::{OrphanEffect, OrphanEvent};
 
 impl Subtree {
     /// Passes an event to the orphans, and carries out its effects.

@@ -8,9 +8,11 @@ use pando_proto::{ClientId, Errno, Error};
 
 use crate::results::crossings_to_proto;
 use crate::subtree::actor::Subtree;
-use crate::subtree::errors::stale_route;
-use crate::subtree::job::{Job, ReplyTo, Work};
-use crate::subtree::transactions::{Admission, Prepare, PrepareReply, ValidatedPrepare, answer_of, prepared_response};
+use crate::subtree::actor::errors::stale_route;
+use crate::subtree::actor::job::{Job, ReplyTo, Work};
+use crate::subtree::borders::transactions::{
+    Admission, Prepare, PrepareReply, ValidatedPrepare, answer_of, prepared_response,
+};
 
 impl Subtree {
     /// Checks a prepare request, and queues it as a job.

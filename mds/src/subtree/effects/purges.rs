@@ -8,10 +8,10 @@ use pando_proto::{Error, Ino};
 
 use crate::purge::purge;
 use crate::subtree::actor::Subtree;
-use crate::subtree::job::{Job, Work};
-use crate::subtree::jobs::WaitFor;
-use crate::subtree::messages::Event;
-use crate::subtree::purges::{HOLD_PERIOD, PurgeEffect, PurgeEvent};
+use crate::subtree::actor::job::{Job, Work};
+use crate::subtree::actor::jobs::WaitFor;
+use crate::subtree::actor::messages::Event;
+use crate::subtree::files::purges::{HOLD_PERIOD, PurgeEffect, PurgeEvent};
 
 impl Subtree {
     /// Queues the purges that the takeover found. Interrupted spills are undone in this way too (R24).

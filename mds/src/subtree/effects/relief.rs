@@ -10,9 +10,9 @@ use pando_proto::{ClientId, Ino};
 use tokio::sync::oneshot;
 
 use crate::subtree::actor::Subtree;
-use crate::subtree::job::{ReplyTo, Work};
-use crate::subtree::messages::Event;
-use crate::subtree::relief::{PAGE_NAMES, ReliefEffect, ReliefEvent};
+use crate::subtree::actor::job::{ReplyTo, Work};
+use crate::subtree::actor::messages::Event;
+use crate::subtree::inline::relief::{PAGE_NAMES, ReliefEffect, ReliefEvent};
 
 impl Subtree {
     /// Passes an event to the relief, and carries out its effect.

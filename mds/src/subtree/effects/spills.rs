@@ -14,12 +14,12 @@ use crate::backends::Objects;
 use crate::ownership::Ownership;
 use crate::snapshots::{Owner, unshare};
 use crate::subtree::actor::Subtree;
-use crate::subtree::commits::OnDurable;
-use crate::subtree::job::Job;
-use crate::subtree::jobs::WaitFor;
-use crate::subtree::messages::Event;
-use crate::subtree::space::Space;
-use crate::subtree::spills::{Spill, SpillDecision, SpillEffect, SpillEvent, is_write_repeated};
+use crate::subtree::actor::job::Job;
+use crate::subtree::actor::jobs::WaitFor;
+use crate::subtree::actor::messages::Event;
+use crate::subtree::inline::spills::{Spill, SpillDecision, SpillEffect, SpillEvent, is_write_repeated};
+use crate::subtree::store::commits::OnDurable;
+use crate::subtree::store::space::Space;
 
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);

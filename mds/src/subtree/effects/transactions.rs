@@ -9,10 +9,10 @@ use pando_proto::mds::{OperationResult, RenameResponse, operation_result};
 use pando_proto::{ClientId, Error, Ino, Reason};
 
 use crate::subtree::actor::Subtree;
-use crate::subtree::commits::OnDurable;
-use crate::subtree::job::{Job, Work};
-use crate::subtree::messages::Event;
-use crate::subtree::transactions::{TransactionEffect, TransactionEvent, prepare_round};
+use crate::subtree::actor::job::{Job, Work};
+use crate::subtree::actor::messages::Event;
+use crate::subtree::borders::transactions::{TransactionEffect, TransactionEvent, prepare_round};
+use crate::subtree::store::commits::OnDurable;
 
 const REPORT_RETRY_DELAY: Duration = Duration::from_millis(20);
 

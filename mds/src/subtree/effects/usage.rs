@@ -10,10 +10,10 @@ use pando_proto::mon::ReportQuotaRequest;
 
 use crate::excerpts::read_pool;
 use crate::subtree::actor::Subtree;
-use crate::subtree::counting::{CountingEffect, CountingEvent, INTERVAL};
-use crate::subtree::job::{Job, Work};
-use crate::subtree::messages::Event;
-use crate::subtree::quotas::{QuotaEvent, REPORT_PAUSE};
+use crate::subtree::actor::job::{Job, Work};
+use crate::subtree::actor::messages::Event;
+use crate::subtree::features::counting::{CountingEffect, CountingEvent, INTERVAL};
+use crate::subtree::features::quotas::{QuotaEvent, REPORT_PAUSE};
 
 impl Subtree {
     /// Passes an event to the counting, and carries out its effects.

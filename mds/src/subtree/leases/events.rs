@@ -8,7 +8,7 @@ use pando_mds_core::api::Write;
 use pando_proto::mds::Acquire;
 use pando_proto::{ClientId, Epoch, Ino};
 
-use crate::subtree::messages::{AttachHolder, HolderRequest};
+use crate::subtree::actor::messages::{AttachHolder, HolderRequest};
 
 /// An event that changes leases.
 pub enum LeaseEvent {

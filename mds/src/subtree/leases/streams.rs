@@ -12,7 +12,7 @@ use pando_proto::rights::Right;
 use pando_proto::{ClientId, Epoch, Ino};
 
 use super::{Conditions, LeaseEffect, Leases};
-use crate::subtree::messages::{AttachHolder, HolderRequest};
+use crate::subtree::actor::messages::{AttachHolder, HolderRequest};
 
 /// Time between two checks for leases that have ended.
 const TIMER_INTERVAL: Duration = Duration::from_millis(100);
@@ -149,8 +149,7 @@ impl Leases {
     /// Returns true if object writes of a session could arrive after its exclusive leases have ended (R54). The end of
     /// a session has the effect of a fence.
     fn needs_fence(&self, client: ClientId, map: &ClusterMap) -> bool {
-        self.holders.get(&client).is_some_and(|holder| holder.log.may_write_objects)
-            && map.session_is_live(client)
+        self.holders.get(&client).is_some_and(|holder| holder.log.may_write_objects) && map.session_is_live(client)
     }
 
     /// Ends the leases of a session that does not use them any more, after a fence if it needs one.

@@ -13,7 +13,7 @@ use pando_proto::{Epoch, Ino};
 use tokio::sync::{mpsc, watch};
 
 use super::*;
-use crate::subtree::messages::{AttachHolder, HolderRequest};
+use crate::subtree::actor::messages::{AttachHolder, HolderRequest};
 
 const SUBTREE: SubtreeId = SubtreeId(1);
 const A: ClientId = ClientId(1);

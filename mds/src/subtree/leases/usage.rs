@@ -8,7 +8,7 @@ use pando_proto::mon::LeaseWait;
 
 use super::Leases;
 use crate::activity::LeaseUse;
-use crate::subtree::jobs::{Jobs, WaitFor};
+use crate::subtree::actor::jobs::{Jobs, WaitFor};
 
 impl Leases {
     /// Returns the number of recalls since the takeover.

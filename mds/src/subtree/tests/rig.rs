@@ -23,8 +23,8 @@ use crate::backends::{Io, Page, Records};
 use crate::background::JobBoard;
 use crate::ownership::Ownership;
 use crate::session::SessionSubscriptions;
-use crate::subtree::map_view::MapView;
-use crate::subtree::reclaims::Reclaims;
+use crate::subtree::actor::map_view::MapView;
+use crate::subtree::files::reclaims::Reclaims;
 
 pub const OWN: Ownership = Ownership { subtree: ROOT_SUBTREE, epoch: Epoch(3), root: Ino::ROOT };
 pub const RANK: Rank = Rank(1);

@@ -4,8 +4,10 @@ use crate::sources::{self, methods_by_type};
 
 /// The files in `mds/src/subtree/` that may have `impl Subtree`. The list may only shrink, except below `effects/`.
 const FILES: &str = "
-    actor.rs clients.rs fill_shard.rs inherited_limits.rs inos.rs merging.rs outcomes.rs permits.rs pool_reads.rs
-    resolve_directory.rs routes.rs snapshot_jobs.rs statfs.rs stop.rs turn.rs user_limits.rs
+    actor.rs actor/clients.rs inline/fill_shard.rs inline/inherited_limits.rs store/inos.rs borders/merging.rs
+    actor/outcomes.rs actor/permits.rs
+    features/pool_reads.rs borders/resolve_directory.rs borders/routes.rs features/snapshot_jobs.rs store/statfs.rs
+    actor/stop.rs actor/turn.rs actor/user_limits.rs
     effects/commits.rs effects/coordinator.rs effects/cuts.rs effects/fetches.rs effects/fills.rs effects/freezer.rs
     effects/leases.rs effects/logs.rs effects/orphans.rs effects/participant.rs effects/purges.rs effects/relief.rs
     effects/spills.rs effects/transactions.rs effects/usage.rs
@@ -13,7 +15,7 @@ const FILES: &str = "
 
 const CURE: &str = "Write no function that takes the actor. Put a decision into mds/core. \
     Otherwise write a type that owns its state, takes events, returns effects and has its own tests, like \
-    mds/src/subtree/purges.rs. The actor then needs one field, and one method in mds/src/subtree/effects/.";
+    mds/src/subtree/files/purges.rs. The actor then needs one field, and one method in mds/src/subtree/effects/.";
 
 #[test]
 fn the_actor_of_a_subtree_stays_in_its_files() {
