@@ -24,14 +24,14 @@ use crate::kernel_cache::name_table::NameTable;
 use crate::losses::{LOSS_MESSAGE, Losses, MountCallbacks};
 use crate::mount_point::{Guard, MountPoint};
 use crate::mount_table::SUBTYPE;
-use crate::mounted::{Mounted, Observer};
+use crate::mounted::Mounted;
 use crate::options::MountOptions;
 use crate::requests::call::may_write;
 use crate::requests::filesystem::MountedFilesystem;
 use crate::requests::spin::Spinner;
 use crate::snapshots::frame::{FRAME_DIR, MountedFrame};
-use crate::snapshots::lasting_number;
 use crate::snapshots::nodes::Node;
+use crate::snapshots::{Observer, lasting_number};
 
 /// The kernel's limits for one request, in seconds. A mount that exceeds one is aborted. 0 means no limit.
 const REQUEST_TIMEOUT_FILES: [&str; 2] = ["fs/fuse/max_request_timeout", "fs/fuse/default_request_timeout"];
@@ -194,10 +194,10 @@ impl Mount {
             facts.folds_numbers = true;
             facts.claims_mappings = !options.shares_mappings;
         });
-        mounted.one_snapshot = in_snapshot.clone().filter(|_| shows_one_snapshot);
-        mounted.frame = frame.map(|frame| MountedFrame { frame, top, made_at: SystemTime::now() });
+        mounted.snapshots.top = in_snapshot.clone().filter(|_| shows_one_snapshot);
+        mounted.snapshots.frame = frame.map(|frame| MountedFrame { frame, top, made_at: SystemTime::now() });
         if let Some(path) = in_snapshot {
-            mounted.snapshot_nodes.add(top, Node { path, parent: kernel_root });
+            mounted.snapshots.nodes.add(top, Node { path, parent: kernel_root });
         }
         let mounted = Arc::new(mounted);
         let filesystem = MountedFilesystem(Arc::clone(&mounted));
@@ -304,7 +304,7 @@ impl Mount {
     /// Shows each thread that reads in a snapshot to a function, before the answer. Only the first function counts.
     pub fn observe_readers(&self, observer: Observer) {
         if let Some(mounted) = self.mounted.upgrade() {
-            let _ = mounted.observer.set(observer);
+            let _ = mounted.snapshots.observer.set(observer);
         }
     }
 
@@ -314,9 +314,10 @@ impl Mount {
     /// # Errors
     /// The operating system refuses it.
     pub async fn unmount_snapshot(self) -> io::Result<bool> {
-        let reads = || self.mounted.upgrade().map(|mounted| mounted.snapshot_reads.load(Ordering::Relaxed));
+        let reads = || self.mounted.upgrade().map(|mounted| mounted.snapshots.reads.load(Ordering::Relaxed));
         let has_open_files = || {
-            let is_unused = |mounted: Arc<Mounted>| mounted.snapshot_files.is_empty() && mounted.directories.is_empty();
+            let is_unused =
+                |mounted: Arc<Mounted>| mounted.snapshots.files.is_empty() && mounted.directories.is_empty();
             !self.ended.is_finished() && !self.mounted.upgrade().is_none_or(is_unused)
         };
         let reads_before = reads();
@@ -364,7 +365,7 @@ async fn serve_metrics(mut port: Option<HttpPort>, mounted: Arc<Mounted>) {
     let Some((port, metrics)) = port.zip(mounted.metrics.clone()) else { return };
     let routes = pando_metrics::routes(Arc::new(move |caller| {
         let waiting = mounted.waiting.lock().len();
-        let mut scrape = metrics.scrape(caller, &mounted.connection.last_cache(), &mounted.snapshot_cache, waiting)?;
+        let mut scrape = metrics.scrape(caller, &mounted.connection.last_cache(), &mounted.snapshots.cache, waiting)?;
         if let Some(disk) = &mounted.disk_cache {
             crate::disk_cache::add_metrics(disk, &mut scrape);
         }

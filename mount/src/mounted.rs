@@ -4,15 +4,13 @@ use std::collections::HashMap;
 use std::num::NonZeroUsize;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fuser::{FileAttr, INodeNo, RequestId};
-use futures_util::future::BoxFuture;
 use lru::LruCache;
-use pando_client::{ReconnectingCache, SnapshotCache, SnapshotFile, SnapshotPath};
+use pando_client::ReconnectingCache;
 use pando_crash_records::{CrashRecords, Stored, kinds};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -34,10 +32,7 @@ use crate::requests::caller::Processes;
 use crate::requests::read_replies::ReadReplies;
 use crate::requests::removers::Removers;
 use crate::requests::spin::Spinner;
-use crate::snapshots::frame::MountedFrame;
-use crate::snapshots::locks::SnapshotLocks;
-use crate::snapshots::nodes::SnapshotNodes;
-use crate::snapshots::unopened::Unopened;
+use crate::snapshots::Snapshots;
 
 /// Number of symlinks whose targets the mount keeps for the time after their removal.
 const MAX_LINK_TARGETS: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
@@ -45,13 +40,8 @@ const MAX_LINK_TARGETS: NonZeroUsize = NonZeroUsize::new(2048).unwrap();
 const MAX_SHOWN_OWNERS: NonZeroUsize = NonZeroUsize::new(32 * 1024).unwrap();
 /// Number of threads whose last ESTALE the mount remembers.
 const MAX_RETRYING_THREADS: NonZeroUsize = NonZeroUsize::new(256).unwrap();
-/// Bytes of the option `cache_bytes` for each inode of a snapshot whose file handle outlasts the kernel's inode.
-const CACHE_BYTES_PER_HANDLE: u64 = 2048;
 
-/// A function that looks at a thread, by its number in `/proc`, while this thread waits for the mount.
-pub type Observer = Box<dyn Fn(u32) -> BoxFuture<'static, ()> + Send + Sync>;
-
-/// See the [module](self).
+/// State of a mount.
 pub struct Mounted {
     pub options: MountOptions,
     /// The kernel checks ACLs, and leaves the umask to the cluster (R101).
@@ -73,21 +63,7 @@ pub struct Mounted {
     pub aftermath: Aftermath,
     pub files: Handles<MountedFile, kinds::OpenFile>,
     pub directories: Handles<MountedDirectory, kinds::OpenDirectory>,
-    /// The mounted directory, if that is in a snapshot. Its inodes have their lasting numbers (R107).
-    pub one_snapshot: Option<SnapshotPath>,
-    /// The number of requests that have needed a path in a snapshot.
-    pub snapshot_reads: AtomicU64,
-    /// This function sees the thread of each such request first.
-    pub observer: OnceLock<Observer>,
-    pub frame: Option<MountedFrame>,
-    pub snapshot_nodes: SnapshotNodes,
-    pub snapshot_locks: SnapshotLocks,
-    /// The threads that search a directory for the name of its `.snapshots`, each with the numbers of both.
-    pub reconnecting: Mutex<LruCache<u32, (u64, u64)>>,
-    pub snapshot_files: Handles<Mutex<Arc<SnapshotFile>>, kinds::OpenFile>,
-    /// Only a mount of one snapshot enables this cache.
-    pub snapshot_cache: Arc<SnapshotCache>,
-    pub unopened: Unopened,
+    pub snapshots: Snapshots,
     pub locks: LockTable,
     pub processes: Processes,
     pub read_replies: ReadReplies,
@@ -127,13 +103,8 @@ impl Mounted {
         Self {
             has_acls: connection.last_cache().client().map().allows_acls(),
             metrics: options.http.as_ref().map(|_| Arc::new(MountMetrics::new())),
-            snapshot_nodes: SnapshotNodes::new(
-                (options.cache.bytes / CACHE_BYTES_PER_HANDLE) as usize,
-                records.clone(),
-            ),
+            snapshots: Snapshots::new(&options, &connection.last_cache(), &records),
             read_replies: ReadReplies::new(options.data_threads()),
-            snapshot_cache: SnapshotCache::new(&connection.last_cache()),
-            unopened: Unopened::new(),
             numbers: ShownNumbers::Folded,
             options,
             source,
@@ -142,14 +113,7 @@ impl Mounted {
             kernel: Arc::clone(&callbacks.kernel),
             files: Handles::default(),
             directories: Handles::default(),
-            one_snapshot: None,
             disk_cache: None,
-            snapshot_reads: AtomicU64::new(0),
-            observer: OnceLock::new(),
-            frame: None,
-            snapshot_locks: SnapshotLocks::new(records.clone()),
-            reconnecting: Mutex::new(LruCache::new(MAX_RETRYING_THREADS)),
-            snapshot_files: Handles::default(),
             locks: LockTable::default(),
             processes: Processes::new(),
             removers: Removers::default(),

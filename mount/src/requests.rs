@@ -2,11 +2,11 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `filesystem.rs`, `answers.rs` | the requests of the kernel, and their replies |
+//! | `filesystem.rs`, `operation.rs`, `answers.rs` | the requests of the kernel, their kinds, and their replies |
 //! | `serve.rs` | the run of one request: its thread, its log, its end by a deadline or a signal |
 //! | `spin.rs` | the wait for the next request of a busy program |
 //! | `read_replies.rs` | the thread that answers a large read |
-//! | `names.rs`, `directory.rs`, `attributes.rs`, `data.rs`, `locks.rs`, `space.rs` | the work of the requests |
+//! | `names.rs`, `directory.rs`, `attributes.rs`, `data.rs`, `locks.rs`, `space.rs` | the work on live inodes |
 //! | `share.rs` | copy_file_range(2) without a copy (R109) |
 //! | `appends.rs`, `write_call.rs` | appends that the kernel splits or does not mark; the system call behind them (R90) |
 //! | `call.rs`, `caller.rs` | the user of a request; its process, as `/proc` describes it |
@@ -27,6 +27,7 @@ pub mod filesystem;
 pub mod listing_reply;
 pub mod locks;
 pub mod names;
+pub mod operation;
 pub mod read_replies;
 pub mod removers;
 pub mod serve;

@@ -11,11 +11,12 @@ use std::time::Duration;
 use fuser::{Errno, FileHandle, RequestId};
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::Result;
 use crate::hand_over::device;
 use crate::losses::Losses;
 use crate::mounted::Mounted;
 use crate::requests::call::{Call, Rights};
-use crate::{Result, snapshots};
+use crate::requests::operation::Operation;
 
 /// Returns the clock by which the kernel counts the start of a process.
 pub fn time_since_boot() -> Duration {
@@ -46,7 +47,8 @@ impl Aftermath {
 
 impl Mounted {
     /// Checks a request before its work. Writes check themselves, because those of pages have no program.
-    pub fn check_after_crash(&self, operation: &str, id: RequestId, thread: u32, ino: u64) -> Result<()> {
+    pub fn check_after_crash(&self, operation: Operation, id: RequestId, thread: u32, ino: u64) -> Result<()> {
+        use Operation::*;
         let unanswered_from = self.aftermath.unanswered_from.load(Ordering::Relaxed);
         if unanswered_from != 0 {
             self.aftermath.unanswered_from.store(0, Ordering::Relaxed);
@@ -54,24 +56,34 @@ impl Mounted {
         }
         if device::is_resent(id) {
             self.undo_open(FileHandle(device::first_id(id)));
-            // Nobody would repeat these requests, so a failure would keep locks, or lose pages.
-            let is_needed = matches!(operation, "release" | "releasedir" | "flush" | "setlk" | "flock" | "write");
-            if self.aftermath.fails_repeats && !is_needed {
-                // EIO would detach mounts (see `fail_requests`), and after EINTR the program would repeat the lookup.
-                return Err(if operation == "lookup" { Errno::ENOMEM } else { Errno::EIO });
+            if self.aftermath.fails_repeats {
+                match operation {
+                    // Nobody would repeat these requests, so a failure would keep locks, or lose pages.
+                    Release | Releasedir | Flush | Setlk | Flock | Write => {}
+                    // EIO would detach mounts (see `fail_requests`), and after EINTR the program would repeat it.
+                    Lookup => return Err(Errno::ENOMEM),
+                    Getattr | Statx | Setattr | Readlink | Mknod | Mkdir | Symlink | Link | Create | Tmpfile
+                    | Unlink | Rmdir | Rename | Open | Read | Fsync | Fallocate | CopyFileRange | Lseek | Opendir
+                    | Readdir | Fsyncdir | Setxattr | Getxattr | Listxattr | Removexattr | Getlk | Syncfs | Statfs => {
+                        return Err(Errno::EIO);
+                    }
+                }
             }
         }
         match operation {
-            "fsyncdir" | "syncfs" => self.check_program(thread),
-            "fsync" => self.check_program(thread).and(self.check_damage(ino)),
-            "opendir" | "readdir" if self.is_damaged(ino) => self.check_program(thread),
-            "read" | "lseek" => self.check_damage(ino),
-            "copy_file_range" => self.check_write(id, thread, ino).inspect_err(|_| self.note_unfinished(ino)),
+            Fsyncdir | Syncfs => self.check_program(thread),
+            Fsync => self.check_program(thread).and(self.check_damage(ino)),
+            Opendir | Readdir if self.is_damaged(ino) => self.check_program(thread),
+            Read | Lseek => self.check_damage(ino),
+            CopyFileRange => self.check_write(id, thread, ino).inspect_err(|_| self.note_unfinished(ino)),
             // `Call::fallocate` and `Call::unlink` know the file.
-            "fallocate" => Ok(()),
-            "unlink" => Self::check_change(id),
-            _ if snapshots::is_change(operation) => Self::check_change(id).and_then(|()| self.check_program(thread)),
-            _ => Ok(()),
+            Fallocate => Ok(()),
+            Unlink => Self::check_change(id),
+            Mknod | Mkdir | Symlink | Link | Create | Tmpfile | Rmdir | Rename | Setattr | Setxattr | Removexattr => {
+                Self::check_change(id).and_then(|()| self.check_program(thread))
+            }
+            Lookup | Getattr | Statx | Readlink | Open | Write | Flush | Release | Opendir | Readdir | Releasedir
+            | Statfs | Getxattr | Listxattr | Getlk | Setlk | Flock => Ok(()),
         }
     }
 
@@ -146,7 +158,7 @@ impl Call {
             return;
         }
         let cache = self.mount.connection.cache().await;
-        let found = cache.inode(self.ino, self.caller(&cache, Rights::Ids)).metadata().await;
+        let found = cache.inode(self.ino, self.caller(Rights::Ids)).metadata().await;
         if is_output || !found.is_ok_and(|found| !found.value.is_empty()) {
             self.mount.note_unfinished(self.ino);
         }

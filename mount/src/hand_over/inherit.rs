@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::{FileHandle, LockOwner, RequestId};
+use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use pando_client::internal::InheritedFile;
 use pando_crash_records::Stored;
@@ -18,6 +19,7 @@ use crate::kernel_cache::shown_numbers::ShownNumbers;
 use crate::losses::{LOSS_CURE, LOSS_MESSAGE};
 use crate::mounted::Mounted;
 use crate::requests::call::Call;
+use crate::requests::serve::dispatch;
 use crate::snapshots::unopened::NO_HANDLE;
 
 /// The session of locks that are lost. No real one has this id.
@@ -47,12 +49,12 @@ impl Mounted {
         if !facts.folds_numbers {
             self.numbers = ShownNumbers::Stored;
         }
-        self.unopened.is_in_use.store(facts.lacks_opens, Ordering::Relaxed);
+        self.snapshots.unopened.is_in_use.store(facts.lacks_opens, Ordering::Relaxed);
         self.kernel.moved_dirs.lock().inherit();
-        self.snapshot_nodes.inherit();
-        self.snapshot_locks.inherit();
+        self.snapshots.nodes.inherit();
+        self.snapshots.locks.inherit();
         if facts.shows_one_snapshot {
-            self.one_snapshot = self.snapshot_nodes.get(facts.top).map(|top| top.path);
+            self.snapshots.top = self.snapshots.nodes.get(facts.top).map(|top| top.path);
         }
 
         let (open_files, stored): (Vec<kinds::OpenFile>, Vec<_>) = records.adopt().into_iter().unzip();
@@ -190,7 +192,7 @@ impl Mounted {
             let (handle, lock) = lock_from_record(wanted);
             let mount = Arc::clone(self);
             pando_rpc::spawn(async move {
-                let mut locking = Box::pin(call.set_lock(handle, lock, true));
+                let mut locking = dispatch!(call.set_lock(handle, lock, true));
                 let outcome = loop {
                     match tokio::time::timeout(SIGNAL_CHECK_INTERVAL, &mut locking).await {
                         Ok(outcome) => break outcome,

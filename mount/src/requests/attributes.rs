@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use fuser::{Errno, FileAttr, FileHandle, INodeNo, XattrFlags};
-use pando_client::internal::listed_xattrs;
 use pando_client::{AttributeChanges, Cache, Caller, Covered, Metadata};
 use pando_proto::acl::{self, Acl};
 use rustix::thread::CapabilitySet;
@@ -40,9 +39,6 @@ impl Call {
 
     /// Returns the attributes. `handle` is the open file for which the kernel asks.
     pub async fn getattr(self, handle: Option<FileHandle>) -> Result<(FileAttr, Duration)> {
-        if self.is_in_snapshot() {
-            return Box::pin(self.getattr_in_snapshot()).await;
-        }
         let cache = self.mount.connection.cache().await;
         let kernel = &self.mount.kernel;
         if handle.is_none() {
@@ -99,7 +95,7 @@ impl Call {
         changes.uid = changes.uid.map(|uid| options.uids.to_cluster(uid));
         changes.gid = changes.gid.map(|gid| options.gids.to_cluster(gid));
         let attempt = async |rights| {
-            let inode = cache.inode(self.ino, self.caller(&cache, rights));
+            let inode = cache.inode(self.ino, self.caller(rights));
             outlast_program(|| inode.set_attributes(changes, is_open)).await
         };
         let mut outcome = attempt(Rights::to_create(changes.mode.unwrap_or(0))).await;
@@ -146,10 +142,6 @@ impl Call {
     }
 
     pub async fn readlink(self) -> Result<Bytes> {
-        if self.is_in_snapshot() {
-            let (path, client) = self.place().await?;
-            return Box::pin(path.read_link(&client)).await.map_err(errno);
-        }
         if let Some(target) = self.mount.link_targets.lock().get(&self.ino) {
             return Ok(target.clone());
         }
@@ -166,35 +158,37 @@ impl Call {
         }
         check_supported(&name)?;
         if is_virtual(&name) {
-            let inode = cache.inode(self.ino, self.caller(&cache, Rights::Groups));
+            let inode = cache.inode(self.ino, self.caller(Rights::Groups));
             return inode.set_xattr(&name, &value, mode).await.map_err(errno);
         }
         as_user!(self, cache, Rights::Ids, |inode| inode.set_xattr(&name, &value, mode))
     }
 
-    pub async fn getxattr(self, name: Vec<u8>) -> Result<Bytes> {
-        if let Some(disk) = &self.mount.disk_cache
+    /// Returns an attribute that describes the mount, and that no inode stores.
+    pub async fn xattr_of_mount(&self, name: &[u8]) -> Option<Bytes> {
+        let mount = &self.mount;
+        if let Some(disk) = &mount.disk_cache
             && name == DROPPED_BYTES_ATTRIBUTE.as_bytes()
         {
-            return Ok(Box::pin(crate::disk_cache::dropped_bytes(disk, &self.mount.connection.last_cache())).await);
+            return Some(Box::pin(crate::disk_cache::dropped_bytes(disk, &mount.connection.last_cache())).await);
         }
-        if self.mount.kernel.to_kernel(self.ino) == INodeNo::ROOT {
-            if name == SOURCE_ATTRIBUTE.as_bytes() {
-                return Ok(self.mount.source.clone().into());
-            }
-            if name == RIGHT_ATTRIBUTE.as_bytes() {
-                let is_writable = may_write(self.mount.connection.last_cache().client()) && !self.is_in_snapshot();
-                return Ok(if is_writable { "rw" } else { "ro" }.into());
-            }
-            if name == LOSS_ATTRIBUTE.as_bytes() && self.mount.aftermath.has_loss() {
-                return Ok(crate::losses::LOSS_MESSAGE.into());
-            }
-            if name == SNAPSHOT_ATTRIBUTE.as_bytes() && self.is_in_snapshot() {
-                return Ok("1".into());
-            }
+        if mount.kernel.to_kernel(self.ino) != INodeNo::ROOT {
+            return None;
         }
-        if self.is_in_snapshot() {
-            return Box::pin(self.getxattr_in_snapshot(&name)).await;
+        let is_snapshot = mount.snapshots.contains(self.ino);
+        match str::from_utf8(name).ok()? {
+            SOURCE_ATTRIBUTE => Some(mount.source.clone().into()),
+            RIGHT_ATTRIBUTE if may_write(mount.connection.last_cache().client()) && !is_snapshot => Some("rw".into()),
+            RIGHT_ATTRIBUTE => Some("ro".into()),
+            LOSS_ATTRIBUTE if mount.aftermath.has_loss() => Some(crate::losses::LOSS_MESSAGE.into()),
+            SNAPSHOT_ATTRIBUTE if is_snapshot => Some("1".into()),
+            _ => None,
+        }
+    }
+
+    pub async fn getxattr(self, name: Vec<u8>) -> Result<Bytes> {
+        if let Some(value) = self.xattr_of_mount(&name).await {
+            return Ok(value);
         }
         if self.is_acl(&name) {
             let cache = self.mount.connection.cache().await;
@@ -210,38 +204,15 @@ impl Call {
         as_user!(self, cache, rights, |inode| inode.get_xattr(&name))
     }
 
-    async fn getxattr_in_snapshot(&self, name: &[u8]) -> Result<Bytes> {
-        if !self.is_acl(name) {
-            check_supported(name)?;
-        }
-        if self.frame().is_some() {
-            return Err(Errno::ENODATA);
-        }
-        let (path, client) = self.place().await?;
-        // The kernel asks for the ACL of each file that another user owns.
-        if self.is_acl(name)
-            && let Some(found) = self.mount.snapshot_cache.cached_metadata(&client, &path)
-            && found.as_proto().mode_with_acl.is_none()
-        {
-            return Err(Errno::ENODATA);
-        }
-        let is_stored = self.is_acl(name) || is_in_namespace(name);
-        let value = match listed_xattrs(&self.mount.snapshot_cache, &client, &path) {
-            Some(all) if is_stored => all.into_iter().find(|xattr| xattr.name == name).ok_or(Errno::ENODATA)?.value,
-            _ => path.get_xattr(&client, name).await.map_err(errno)?,
-        };
-        if self.is_acl(name) { self.map_acl(&value, IdMap::to_local) } else { Ok(value) }
-    }
-
     pub async fn listxattr(self) -> Result<Bytes> {
         let cache = self.mount.connection.cache().await;
-        let names = if self.is_in_snapshot() {
-            Box::pin(self.xattr_names_in_snapshot(&cache)).await?
-        } else {
-            as_user!(self, cache, Rights::Ids, |inode| inode.list_xattr())?
-        };
+        Ok(self.xattr_list(&as_user!(self, cache, Rights::Ids, |inode| inode.list_xattr())?))
+    }
+
+    /// Returns the supported names in the format of listxattr(2).
+    pub fn xattr_list(&self, names: &[Bytes]) -> Bytes {
         let names = names.iter().filter(|name| self.is_acl(name) || check_supported(name).is_ok());
-        Ok(names.flat_map(|name| name.iter().copied().chain([0])).collect())
+        names.flat_map(|name| name.iter().copied().chain([0])).collect()
     }
 
     pub async fn removexattr(self, name: Vec<u8>) -> Result<()> {
@@ -252,24 +223,24 @@ impl Call {
         // The kernel has checked the right to remove capabilities, and also removes them for each user who writes.
         if name == b"security.capability" {
             // A squashed session may not do that, but the rank removes them at the write itself (R75).
-            if is_squashed(&cache) && self.caller(&cache, Rights::Ids).uid != 0 {
+            if is_squashed(&cache) && self.caller(Rights::Ids).uid != 0 {
                 return Ok(());
             }
             return cache.inode(self.ino, Caller::default()).remove_xattr(&name).await.map_err(errno);
         }
         if is_virtual(&name) {
-            return cache.inode(self.ino, self.caller(&cache, Rights::Groups)).remove_xattr(&name).await.map_err(errno);
+            return cache.inode(self.ino, self.caller(Rights::Groups)).remove_xattr(&name).await.map_err(errno);
         }
         as_user!(self, cache, Rights::Ids, |inode| inode.remove_xattr(&name))
     }
 
     /// Returns true for the attributes of ACLs, if the mount has ACLs.
-    fn is_acl(&self, name: &[u8]) -> bool {
+    pub fn is_acl(&self, name: &[u8]) -> bool {
         self.mount.has_acls && acl::XATTRS.contains(&name)
     }
 
     /// Converts the users and groups in an ACL between the numbers of this machine and those of the cluster.
-    fn map_acl(&self, value: &[u8], convert: fn(&IdMap, u32) -> u32) -> Result<Bytes> {
+    pub fn map_acl(&self, value: &[u8], convert: fn(&IdMap, u32) -> u32) -> Result<Bytes> {
         let mut list = Acl::parse(value).map_err(|_| Errno::EINVAL)?;
         for entry in list.0.iter_mut().filter(|entry| entry.is_named()) {
             let ids = if entry.tag == acl::Tag::User { &self.mount.options.uids } else { &self.mount.options.gids };
@@ -284,13 +255,7 @@ fn is_virtual(name: &[u8]) -> bool {
     name.starts_with(b"pando.")
 }
 
-/// Returns true if an inode can have an attribute of this name. The rank has an error for each other name.
-fn is_in_namespace(name: &[u8]) -> bool {
-    let namespaces = [&b"user."[..], b"trusted.", b"security."];
-    namespaces.iter().any(|prefix| name.strip_prefix(*prefix).is_some_and(|rest| !rest.is_empty()))
-}
-
 /// Refuses the ACLs that the mount does not have. Programs like `cp -a` expect this error also for files that they may not write.
-fn check_supported(name: &[u8]) -> Result<()> {
+pub fn check_supported(name: &[u8]) -> Result<()> {
     if name.starts_with(b"system.") { Err(Errno::EOPNOTSUPP) } else { Ok(()) }
 }

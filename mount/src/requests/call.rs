@@ -6,7 +6,6 @@ use std::time::Duration;
 use fuser::{Mode, Owner, Request, RequestId};
 use futures_util::TryFutureExt as _;
 use pando_client::{Cache, Caller, Client, Metadata};
-use pando_cluster_map::Feature;
 use pando_rpc::Retry;
 
 use crate::mounted::Mounted;
@@ -20,7 +19,8 @@ pub mod stat_process;
 const NOBODY: u32 = 65534;
 const PROGRAM_RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// One request. The modules `names`, `directory`, `attributes`, `data` and `locks` have its methods.
+/// One request. The modules `names`, `directory`, `attributes`, `data` and `locks` have its methods for
+/// live inodes.
 #[derive(Clone)]
 pub struct Call {
     pub mount: Arc<Mounted>,
@@ -62,7 +62,7 @@ macro_rules! as_user {
     ($call:expr, $cache:expr, $rights:expr, |$inode:ident| $work:expr) => {{
         let mut rights = $rights;
         loop {
-            let $inode = $cache.inode($call.ino, $call.caller(&$cache, rights)).with_umask($call.umask);
+            let $inode = $cache.inode($call.ino, $call.caller(rights)).with_umask($call.umask);
             match $work.await.map_err($crate::requests::convert::errno) {
                 Err(fuser::Errno::EACCES | fuser::Errno::EPERM) if rights != $crate::requests::call::Rights::All => {
                     rights = $crate::requests::call::Rights::All;
@@ -147,7 +147,7 @@ impl Call {
     }
 
     /// Returns the user of the request, by the numbers of the cluster.
-    pub fn caller(&self, cache: &Cache, rights: Rights) -> Caller {
+    pub fn caller(&self, rights: Rights) -> Caller {
         let options = &self.mount.options;
         let mut caller = Caller {
             uid: options.uids.to_cluster(self.uid),
@@ -175,7 +175,7 @@ impl Call {
         if let Some((uid, gid, groups)) = self.mount.options.reader.clone() {
             return Caller { uid, gid, groups, ..Caller::default() };
         }
-        if is_squashed(cache) { self.caller(cache, Rights::Groups) } else { Caller::default() }
+        if is_squashed(cache) { self.caller(Rights::Groups) } else { Caller::default() }
     }
 
     /// Returns true if `/proc` shows the rights of the caller.

@@ -80,7 +80,7 @@ impl Call {
         answer.set(FopenFlags::FOPEN_DIRECT_IO, mode.is_direct);
         answer.set(FopenFlags::FOPEN_NOFLUSH, !mode.is_flushed);
         let handle = self.new_handle();
-        let pando_client::Caller { uid, gid, .. } = self.caller(file.cache(), Rights::Ids);
+        let pando_client::Caller { uid, gid, .. } = self.caller(Rights::Ids);
         let mut record = OpenFile { handle: handle.0, ino, uid, gid, mode: mode.to_word(), ..OpenFile::default() };
         // The requests that write mapped pages name no process.
         if mode.writes && mode.uses_pages {
@@ -91,9 +91,6 @@ impl Call {
     }
 
     pub async fn open(self, flags: OpenFlags) -> Result<Opened> {
-        if self.is_in_snapshot() {
-            return Box::pin(self.open_in_snapshot(flags)).await;
-        }
         self.mount.check_content(self.ino)?;
         // R141: the kernel does not say whether an open for writing goes on to empty the file.
         if convert::writes(flags) {
@@ -105,7 +102,7 @@ impl Call {
         // R75: the kernel has checked the permissions of the local user, and lets root pass.
         let (rights, mask) =
             if is_squashed(&cache) { (Rights::Groups, convert::access_mask(flags)) } else { (Rights::Ids, 0) };
-        let inode = cache.inode(self.ino, self.caller(&cache, rights));
+        let inode = cache.inode(self.ino, self.caller(rights));
         let mut file = outlast_program(|| inode.open(convert::writes(flags), mask)).await?;
         if convert::executes(flags) {
             file.mark_running().await;
@@ -142,11 +139,6 @@ impl Call {
 
     /// Handles a close(2).
     pub async fn flush(self, handle: FileHandle, owner: LockOwner) -> Result<()> {
-        if self.is_in_snapshot() {
-            self.mount.snapshot_locks.release_owner(self.ino, owner);
-            // On a mount of one snapshot, the kernel keeps the locks itself. It sends no further such request after ENOSYS.
-            return if self.mount.shows_one_snapshot() { Err(Errno::ENOSYS) } else { Ok(()) };
-        }
         // The data come first, because the next holder of a lock relies on them.
         let open = self.mount.files.get(handle).ok_or(Errno::EBADF)?;
         let mut flushed = open.appends.finish(&open.last_file()).await.and(open.flush());
@@ -163,11 +155,6 @@ impl Call {
 
     /// Handles the end of the last use of an open file.
     pub async fn release(self, handle: FileHandle) -> Result<()> {
-        if self.is_in_snapshot() {
-            self.mount.snapshot_locks.release(self.ino, handle);
-            self.mount.snapshot_files.remove(handle);
-            return Ok(());
-        }
         let open = self.mount.files.remove(handle).ok_or(Errno::EBADF)?;
         if open.mode.uses_pages {
             let kernel = &self.mount.kernel;
@@ -183,9 +170,6 @@ impl Call {
     }
 
     pub async fn read(self, handle: FileHandle, offset: u64, size: u32, fills_pages: bool) -> Result<Bytes> {
-        if self.is_in_snapshot() {
-            return Box::pin(self.read_in_snapshot(handle, offset, size)).await;
-        }
         let (open, file) = self.file(handle).await?;
         let kernel = &self.mount.kernel;
         let step = kernel.pages(|pages| pages.begin_read(self.ino, self.pid));
@@ -266,7 +250,7 @@ impl Call {
     /// Extends a file to at least `size` bytes, and clears the setuid and setgid bits that the caller may not keep.
     async fn allocate(&self, file: &CachedFile, found: &Metadata, size: u64) -> Result<()> {
         let rights = if has_privileges(found) { Rights::Groups } else { Rights::Ids };
-        let inode = file.cache().inode(self.ino, self.caller(file.cache(), rights));
+        let inode = file.cache().inode(self.ino, self.caller(rights));
         let changes = AttributeChanges { min_size: Some(size), ..AttributeChanges::default() };
         inode.set_attributes(changes, true).await.map_err(errno)?;
         self.mount.kernel.pages(|pages| pages.raise_size(self.ino, size));
@@ -278,9 +262,6 @@ impl Call {
     }
 
     pub async fn fsync(self, handle: FileHandle) -> Result<()> {
-        if self.is_in_snapshot() {
-            return Ok(());
-        }
         let (open, file) = self.file(handle).await?;
         open.check_crash()?;
         open.appends.finish(&file).await?;
@@ -331,13 +312,6 @@ impl Call {
     }
 
     pub async fn lseek(self, handle: FileHandle, offset: u64, whence: Whence) -> Result<u64> {
-        if self.is_in_snapshot() {
-            if let Some(frame) = self.frame() {
-                return frame.seek(offset, whence == Whence::Data);
-            }
-            let open = Box::pin(self.file_in_snapshot(handle)).await?;
-            return seek(open.uncached(), offset, whence).await.map_err(errno);
-        }
         let (_, file) = self.file(handle).await?;
         let found = file.inode().metadata().await.map_err(errno)?.value;
         if offset >= found.len() {
@@ -359,7 +333,8 @@ impl Call {
     }
 }
 
-async fn seek(file: &pando_client::File, offset: u64, whence: Whence) -> pando_client::Result<u64> {
+/// Returns the next data or the next hole of a file.
+pub async fn seek(file: &pando_client::File, offset: u64, whence: Whence) -> pando_client::Result<u64> {
     if whence == Whence::Data { file.seek_data(offset).await } else { file.seek_hole(offset).await }
 }
 

@@ -15,23 +15,23 @@ use crate::requests::convert::errno;
 use crate::requests::data::Opened;
 use crate::requests::listing_reply::ListingReply;
 use crate::requests::names::Entry;
-use crate::snapshots::unopened::NO_HANDLE;
+use crate::snapshots::call::SnapshotCall;
 
 /// The bit for reads in the mask of access(2).
-const R_OK: u32 = 4;
+pub const R_OK: u32 = 4;
 /// Largest number of entries of a directory whose listing the kernel may keep.
 const MAX_CACHED_ENTRIES: u64 = 4096;
 
 /// A listing that is ready for a reply.
 pub struct Listed {
-    call: Call,
-    cache: Cache,
-    listing: OwnedMutexGuard<Listing>,
-    offset: u64,
+    pub call: Call,
+    pub cache: Cache,
+    pub listing: OwnedMutexGuard<Listing>,
+    pub offset: u64,
 }
 
 impl Listed {
-    fn entries(&self) -> impl Iterator<Item = ListedEntry<'_>> {
+    pub fn entries(&self) -> impl Iterator<Item = ListedEntry<'_>> {
         self.listing.entries_after(&self.call.mount.kernel, self.call.ino, self.offset)
     }
 
@@ -50,14 +50,21 @@ impl Listed {
 
     /// Replies with the entries, and with the answers to lookups of those that the cache has.
     pub fn reply_with_attributes(&self, reply: ReplyDirectoryPlus) {
+        if self.call.mount.snapshots.contains(self.call.ino) {
+            let call = SnapshotCall(self.call.clone());
+            let look_up = call.cached_lookups(&self.cache);
+            return self.reply_with(reply, |listed| look_up.as_ref()?(listed.name));
+        }
+        self.reply_with(reply, |listed| self.look_up(listed));
+    }
+
+    fn reply_with(&self, reply: ReplyDirectoryPlus, look_up: impl Fn(&ListedEntry<'_>) -> Option<Entry>) {
         let mut reply = ListingReply::new(reply);
-        let in_snapshot = self.call.lookups_in_snapshot(&self.cache);
         for listed in self.entries() {
             if !reply.has_room_for(listed.name) {
                 break;
             }
-            let entry = in_snapshot.as_ref().map_or_else(|| self.look_up(&listed), |look_up| look_up(listed.name));
-            reply.add(self.shown_number(listed.ino), &listed, entry);
+            reply.add(self.shown_number(listed.ino), &listed, look_up(&listed));
         }
         reply.send(&self.call.mount, self.call.id);
     }
@@ -68,7 +75,6 @@ impl Listed {
         let kernel = &call.mount.kernel;
         // The pages of an open file may need work before the kernel gets a new size (R44).
         if self.listing.is_bare
-            || call.is_in_snapshot()
             || listed.kind != FileType::RegularFile
             || kernel.pages(|pages| pages.is_open(listed.ino))
         {
@@ -88,9 +94,6 @@ impl Listed {
 impl Call {
     pub async fn opendir(self) -> Result<Opened> {
         let cache = self.mount.connection.cache().await;
-        if self.is_in_snapshot() {
-            return Box::pin(self.opendir_in_snapshot(R_OK)).await;
-        }
         self.note_listing(&cache);
         // R75: the kernel lets root pass, and may have the listing from another user.
         if is_squashed(&cache) {
@@ -98,7 +101,7 @@ impl Call {
         }
         let found = cache.inode(self.ino, Caller::default()).metadata().await.ok();
         let parent = found.as_ref().map_or(0, |found| found.value.as_proto().parent);
-        let snapshots = self.mount.reconnecting.lock().pop(&self.pid).filter(|(dir, _)| *dir == self.ino);
+        let snapshots = self.mount.snapshots.reconnecting.lock().pop(&self.pid).filter(|(dir, _)| *dir == self.ino);
         let small = found.filter(|found| found.value.entries() <= MAX_CACHED_ENTRIES && snapshots.is_none());
         let cached = small.as_ref().filter(|found| found.coverage.is_some());
         let mut flags = FopenFlags::empty();
@@ -132,12 +135,7 @@ impl Call {
 
     /// Lists a directory until the entries after the position `offset` begin to be known.
     pub async fn readdir(self, handle: FileHandle, offset: u64) -> Result<Listed> {
-        let open = if handle == NO_HANDLE {
-            self.unopened_directory()?
-        } else {
-            self.mount.directories.get(handle).ok_or(Errno::EBADF)?
-        };
-        let mut listing = open.lock_owned().await;
+        let mut listing = self.mount.directories.get(handle).ok_or(Errno::EBADF)?.lock_owned().await;
         let cache = self.mount.connection.cache().await;
         let is_cached = listing.is_cached;
         // The permission was checked when the directory was opened.
@@ -151,27 +149,19 @@ impl Call {
             listing.forget_pages();
         }
         let dir = &dir;
-        let call = &self;
         let read = |after: Vec<u8>| async move {
-            if call.is_in_snapshot() {
-                return Box::pin(call.read_page_in_snapshot(&after)).await;
-            }
             let (entries, is_last) = match dir.read_dir(&after).await.map_err(errno) {
                 // The directory was removed while it was open. It has no entries.
                 Err(Errno::ESTALE | Errno::ENOENT) => (Vec::new(), true),
                 page => page?,
             };
-            Ok((Page::new(call.ino, entries.iter().map(|entry| (entry.name(), entry.ino(), entry.kind()))), is_last))
+            Ok((Page::new(self.ino, entries.iter().map(|entry| (entry.name(), entry.ino(), entry.kind()))), is_last))
         };
         listing.seek(offset, &Source { dir: self.ino, recent: &self.mount.recent_pages, read }).await?;
         if is_cached && !cache.still_covers(found.and_then(|found| found.coverage)) {
             self.mount.kernel.pages(|pages| pages.bypass(self.ino));
             self.mount.kernel.invalidate_attributes(self.ino);
         }
-        let listed = Listed { call: self, cache, listing, offset };
-        if handle == NO_HANDLE && listed.entries().next().is_none() {
-            listed.call.mount.unopened.directories.lock().pop(&(listed.call.ino, listed.call.pid));
-        }
-        Ok(listed)
+        Ok(Listed { call: self, cache, listing, offset })
     }
 }

@@ -1,4 +1,6 @@
 //! Requests of the kernel, and their replies. The methods of [`Call`] do the work.
+//!
+//! [`dispatch`] marks the requests that have other work in a snapshot. [`serve`] refuses changes there.
 
 use std::ffi::OsStr;
 use std::io;
@@ -14,6 +16,7 @@ use fuser::{
     ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr, Request, RequestId, SecurityContext, SetAttr, StatxAttr,
     StatxMask, TimeOrNow, Whence, WriteFlags, XattrFlags,
 };
+use futures_util::FutureExt as _;
 use pando_client::{AttributeChanges, FileKind, FileLock};
 
 use crate::Result;
@@ -24,8 +27,9 @@ use crate::requests::call::Call;
 use crate::requests::convert;
 use crate::requests::directory::Listed;
 use crate::requests::locks::END_OF_FILE;
+use crate::requests::operation::Operation::{self, *};
 use crate::requests::read_replies::STREAM_READ_BYTES;
-use crate::requests::serve::{Target, serve};
+use crate::requests::serve::{Target, dispatch, serve};
 use crate::requests::space::Space;
 
 /// Unit of the sizes in a `statfs` answer.
@@ -36,7 +40,7 @@ const MAX_BACKGROUND_REQUESTS: u16 = 256;
 /// The mounted file system.
 pub struct MountedFilesystem(pub Arc<Mounted>);
 
-fn target<'t>(operation: &'static str, ino: INodeNo, locked: &'t [INodeNo]) -> Target<'t> {
+fn target<'t>(operation: Operation, ino: INodeNo, locked: &'t [INodeNo]) -> Target<'t> {
     Target { operation, ino, locked, is_direct: false, is_large: false, mapped_by: None }
 }
 
@@ -60,10 +64,10 @@ impl Filesystem for MountedFilesystem {
         // R168: without this flag, the kernel refuses a shared mapping of a direct open.
         wanted.set(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP, self.0.options.shares_mappings);
         // The kernel keeps the locks itself then, as for a local disk.
-        wanted.set(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS, !self.0.shows_one_snapshot());
+        wanted.set(InitFlags::FUSE_POSIX_LOCKS | InitFlags::FUSE_FLOCK_LOCKS, !self.0.snapshots.shows_one());
         // Attributes in listings are of use only if the kernel may keep names (R43).
         let keeps_names =
-            config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY) || self.0.shows_one_snapshot();
+            config.capabilities().contains(InitFlags::FUSE_HAS_EXPIRE_ONLY) || self.0.snapshots.shows_one();
         wanted.set(InitFlags::FUSE_DO_READDIRPLUS, keeps_names);
         // Each inode then costs a further request, if others than its owner use it.
         wanted.set(InitFlags::FUSE_POSIX_ACL | InitFlags::FUSE_DONT_MASK, self.0.has_acls);
@@ -94,27 +98,27 @@ impl Filesystem for MountedFilesystem {
             return;
         }
         let ino = self.0.kernel.to_cluster(ino);
-        if self.0.is_in_snapshot(ino) {
-            return self.0.snapshot_nodes.forget(ino, lookups);
+        if self.0.snapshots.contains(ino) {
+            return self.0.snapshots.nodes.forget(ino, lookups);
         }
         self.0.kernel.pages(|pages| pages.forget(ino));
     }
 
     fn lookup(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let answer = entry(&self.0, request, reply);
-        serve(&self.0, request, target("lookup", dir, &[dir]), |call| call.lookup(owned(name)), answer);
+        serve(&self.0, request, target(Lookup, dir, &[dir]), |call| dispatch!(call.lookup(owned(name))), answer);
     }
 
     fn getattr(&self, request: &Request, ino: INodeNo, handle: Option<FileHandle>, reply: ReplyAttr) {
         let answer = attr(&self.0, reply);
-        serve(&self.0, request, target("getattr", ino, &[]), |call| call.getattr(handle), answer);
+        serve(&self.0, request, target(Getattr, ino, &[]), |call| dispatch!(call.getattr(handle)), answer);
     }
 
     fn statx(&self, request: &Request, ino: INodeNo, _: Option<FileHandle>, _: StatxMask, reply: ReplyStatx) {
         let mount = Arc::clone(&self.0);
         let with_birth = |found: FileAttr| StatxAttr { btime: Some(found.crtime), ..found.into() };
         let answer = answer!(reply, |(found, timeout)| reply.statx(&timeout, &with_birth(mount.shown(found))));
-        serve(&self.0, request, target("statx", ino, &[]), |call| call.getattr(None), answer);
+        serve(&self.0, request, target(Statx, ino, &[]), |call| dispatch!(call.getattr(None)), answer);
     }
 
     fn setattr(
@@ -131,11 +135,12 @@ impl Filesystem for MountedFilesystem {
         let (mode, accessed, modified) = (mode.map(convert::mode), convert::time(atime), convert::time(mtime));
         let changes = AttributeChanges { mode, uid, gid, size, min_size: None, accessed, modified };
         let answer = attr(&self.0, reply);
-        serve(&self.0, request, target("setattr", ino, &[ino]), |call| call.setattr(changes, handle.is_some()), answer);
+        let work = |call: Call| call.setattr(changes, handle.is_some()).boxed();
+        serve(&self.0, request, target(Setattr, ino, &[ino]), work, answer);
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
-        serve(&self.0, request, target("readlink", ino, &[]), |call| call.readlink(), data(reply));
+        serve(&self.0, request, target(Readlink, ino, &[]), |call| dispatch!(call.readlink()), data(reply));
     }
 
     fn mknod(
@@ -153,9 +158,9 @@ impl Filesystem for MountedFilesystem {
     ) {
         let kind = convert::file_kind(kind);
         let work = |call: Call| {
-            call.owned_by(owner).masked_by(umask).create_node(owned(name), kind, convert::mode(mode), device)
+            call.owned_by(owner).masked_by(umask).create_node(owned(name), kind, convert::mode(mode), device).boxed()
         };
-        serve(&self.0, request, target("mknod", dir, &[dir]), work, entry(&self.0, request, reply));
+        serve(&self.0, request, target(Mknod, dir, &[dir]), work, entry(&self.0, request, reply));
     }
 
     fn mkdir(
@@ -170,9 +175,10 @@ impl Filesystem for MountedFilesystem {
         reply: ReplyEntry,
     ) {
         let kind = FileKind::Directory;
-        let work =
-            |call: Call| call.owned_by(owner).masked_by(umask).create_node(owned(name), kind, convert::mode(mode), 0);
-        serve(&self.0, request, target("mkdir", dir, &[dir]), work, entry(&self.0, request, reply));
+        let work = |call: Call| {
+            call.owned_by(owner).masked_by(umask).create_node(owned(name), kind, convert::mode(mode), 0).boxed()
+        };
+        serve(&self.0, request, target(Mkdir, dir, &[dir]), work, entry(&self.0, request, reply));
     }
 
     fn symlink(
@@ -185,13 +191,13 @@ impl Filesystem for MountedFilesystem {
         _: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
-        let work = |call: Call| call.owned_by(owner).symlink(owned(name), owned(to.as_os_str()));
-        serve(&self.0, request, target("symlink", dir, &[dir]), work, entry(&self.0, request, reply));
+        let work = |call: Call| call.owned_by(owner).symlink(owned(name), owned(to.as_os_str())).boxed();
+        serve(&self.0, request, target(Symlink, dir, &[dir]), work, entry(&self.0, request, reply));
     }
 
     fn link(&self, request: &Request, existing: INodeNo, dir: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let answer = entry(&self.0, request, reply);
-        serve(&self.0, request, target("link", dir, &[dir]), |call| call.link(owned(name), existing.0), answer);
+        serve(&self.0, request, target(Link, dir, &[dir]), |call| call.link(owned(name), existing.0).boxed(), answer);
     }
 
     fn create(
@@ -207,8 +213,9 @@ impl Filesystem for MountedFilesystem {
         _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        let work = |call: Call| call.owned_by(owner).masked_by(umask).create(owned(name), convert::mode(mode), flags);
-        serve(&self.0, request, target("create", dir, &[dir]), work, created_on(&self.0, request, reply));
+        let work =
+            |call: Call| call.owned_by(owner).masked_by(umask).create(owned(name), convert::mode(mode), flags).boxed();
+        serve(&self.0, request, target(Create, dir, &[dir]), work, created_on(&self.0, request, reply));
     }
 
     fn tmpfile(
@@ -223,16 +230,17 @@ impl Filesystem for MountedFilesystem {
         _: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        let work = |call: Call| call.owned_by(owner).masked_by(umask).create_unnamed(convert::mode(mode), flags);
-        serve(&self.0, request, target("tmpfile", dir, &[]), work, created_on(&self.0, request, reply));
+        let work =
+            |call: Call| call.owned_by(owner).masked_by(umask).create_unnamed(convert::mode(mode), flags).boxed();
+        serve(&self.0, request, target(Tmpfile, dir, &[]), work, created_on(&self.0, request, reply));
     }
 
     fn unlink(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        serve(&self.0, request, target("unlink", dir, &[dir]), |call| call.unlink(owned(name)), empty(reply));
+        serve(&self.0, request, target(Unlink, dir, &[dir]), |call| call.unlink(owned(name)).boxed(), empty(reply));
     }
 
     fn rmdir(&self, request: &Request, dir: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        serve(&self.0, request, target("rmdir", dir, &[dir]), |call| call.rmdir(owned(name)), empty(reply));
+        serve(&self.0, request, target(Rmdir, dir, &[dir]), |call| call.rmdir(owned(name)).boxed(), empty(reply));
     }
 
     fn rename(
@@ -248,12 +256,12 @@ impl Filesystem for MountedFilesystem {
     ) {
         let (from, to_dir, to) = (owned(from), self.0.kernel.to_cluster(new_dir), owned(to));
         let is_under_stand_in = may_be_stand_in(dir.0) || may_be_stand_in(new_dir.0);
-        let work = |call: Call| call.rename(from, to_dir, to, flags, whiteout, is_under_stand_in);
-        serve(&self.0, request, target("rename", dir, &[dir, new_dir]), work, empty(reply));
+        let work = |call: Call| call.rename(from, to_dir, to, flags, whiteout, is_under_stand_in).boxed();
+        serve(&self.0, request, target(Rename, dir, &[dir, new_dir]), work, empty(reply));
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
-        serve(&self.0, request, target("open", ino, &[]), |call| call.open(flags), opened(reply));
+        serve(&self.0, request, target(Open, ino, &[]), |call| dispatch!(call.open(flags)), opened(reply));
     }
 
     fn read(
@@ -273,7 +281,7 @@ impl Filesystem for MountedFilesystem {
             self.0.kernel.pages(|pages| pages.note_fill(ino.0));
         }
         let is_large = size >= STREAM_READ_BYTES;
-        let target = Target { is_direct: has_direct_flag(flags), is_large, ..target("read", ino, &[]) };
+        let target = Target { is_direct: has_direct_flag(flags), is_large, ..target(Read, ino, &[]) };
         let mount = Arc::clone(&self.0);
         let reader = request.pid();
         let answer = answer!(reply, |bytes| {
@@ -282,7 +290,7 @@ impl Filesystem for MountedFilesystem {
             }
             mount.read_replies.send(reply, bytes, size, reader);
         });
-        serve(&self.0, request, target, |call| call.read(handle, offset, size, fills_pages), answer);
+        serve(&self.0, request, target, |call| dispatch!(call.read(handle, offset, size, fills_pages)), answer);
     }
 
     fn write(
@@ -304,13 +312,12 @@ impl Filesystem for MountedFilesystem {
         let answer = answer!(reply, |()| reply.written(length));
         let mapped_by = kind.contains(WriteFlags::FUSE_WRITE_CACHE).then_some(handle);
         let is_direct = has_direct_flag(flags) && mapped_by.is_none();
-        let target =
-            Target { is_direct, is_large: length >= STREAM_READ_BYTES, mapped_by, ..target("write", ino, &[]) };
-        serve(&self.0, request, target, |call| call.write(handle, offset, data, kind, flags), answer);
+        let target = Target { is_direct, is_large: length >= STREAM_READ_BYTES, mapped_by, ..target(Write, ino, &[]) };
+        serve(&self.0, request, target, |call| call.write(handle, offset, data, kind, flags).boxed(), answer);
     }
 
     fn flush(&self, request: &Request, ino: INodeNo, handle: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        serve(&self.0, request, target("flush", ino, &[]), |call| call.flush(handle, owner), empty(reply));
+        serve(&self.0, request, target(Flush, ino, &[]), |call| dispatch!(call.flush(handle, owner)), empty(reply));
     }
 
     fn release(
@@ -323,11 +330,11 @@ impl Filesystem for MountedFilesystem {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        serve(&self.0, request, target("release", ino, &[]), |call| call.release(handle), empty(reply));
+        serve(&self.0, request, target(Release, ino, &[]), |call| dispatch!(call.release(handle)), empty(reply));
     }
 
     fn fsync(&self, request: &Request, ino: INodeNo, handle: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        serve(&self.0, request, target("fsync", ino, &[]), |call| call.fsync(handle), empty(reply));
+        serve(&self.0, request, target(Fsync, ino, &[]), |call| dispatch!(call.fsync(handle)), empty(reply));
     }
 
     fn fallocate(
@@ -340,8 +347,8 @@ impl Filesystem for MountedFilesystem {
         mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        let work = |call: Call| call.fallocate(handle, offset, length, mode);
-        serve(&self.0, request, target("fallocate", ino, &[]), work, empty(reply));
+        let work = |call: Call| call.fallocate(handle, offset, length, mode).boxed();
+        serve(&self.0, request, target(Fallocate, ino, &[]), work, empty(reply));
     }
 
     fn copy_file_range(
@@ -364,9 +371,9 @@ impl Filesystem for MountedFilesystem {
         if let Err(errno) = self.0.check_damage(source.0) {
             return reply.error(errno);
         }
-        let share = |call: Call| call.share(handle, offset, source.0, start..start.saturating_add(length));
+        let share = |call: Call| call.share(handle, offset, source.0, start..start.saturating_add(length)).boxed();
         let answer = answer!(reply, |bytes| reply.copied(u32::into(bytes)));
-        serve(&self.0, request, target("copy_file_range", ino, &[]), share, answer);
+        serve(&self.0, request, target(CopyFileRange, ino, &[]), share, answer);
     }
 
     fn lseek(
@@ -379,7 +386,7 @@ impl Filesystem for MountedFilesystem {
         reply: ReplyLseek,
     ) {
         let answer = answer!(reply, |found| reply.offset(found));
-        serve(&self.0, request, target("lseek", ino, &[]), |call| call.lseek(handle, offset, whence), answer);
+        serve(&self.0, request, target(Lseek, ino, &[]), |call| dispatch!(call.lseek(handle, offset, whence)), answer);
     }
 
     fn ioctl(
@@ -397,29 +404,29 @@ impl Filesystem for MountedFilesystem {
     }
 
     fn opendir(&self, request: &Request, dir: INodeNo, _: OpenFlags, reply: ReplyOpen) {
-        serve(&self.0, request, target("opendir", dir, &[]), |call| call.opendir(), opened(reply));
+        serve(&self.0, request, target(Opendir, dir, &[]), |call| dispatch!(call.opendir()), opened(reply));
     }
 
     fn readdir(&self, request: &Request, dir: INodeNo, handle: FileHandle, offset: u64, reply: ReplyDirectory) {
         let answer = answer!(reply, |listed| Listed::reply(&listed, reply));
-        serve(&self.0, request, target("readdir", dir, &[dir]), |call| call.readdir(handle, offset), answer);
+        serve(&self.0, request, target(Readdir, dir, &[dir]), |call| dispatch!(call.readdir(handle, offset)), answer);
     }
 
     fn readdirplus(&self, request: &Request, dir: INodeNo, handle: FileHandle, offset: u64, reply: ReplyDirectoryPlus) {
         let answer = answer!(reply, |listed| Listed::reply_with_attributes(&listed, reply));
-        serve(&self.0, request, target("readdir", dir, &[dir]), |call| call.readdir(handle, offset), answer);
+        serve(&self.0, request, target(Readdir, dir, &[dir]), |call| dispatch!(call.readdir(handle, offset)), answer);
     }
 
     fn releasedir(&self, request: &Request, dir: INodeNo, handle: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
-        serve(&self.0, request, target("releasedir", dir, &[]), |call| call.releasedir(handle), empty(reply));
+        serve(&self.0, request, target(Releasedir, dir, &[]), |call| call.releasedir(handle).boxed(), empty(reply));
     }
 
     fn fsyncdir(&self, request: &Request, dir: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        serve(&self.0, request, target("fsyncdir", dir, &[dir]), |call| call.sync_directory(), empty(reply));
+        serve(&self.0, request, target(Fsyncdir, dir, &[dir]), |call| call.sync_directory().boxed(), empty(reply));
     }
 
     fn syncfs(&self, request: &Request, ino: INodeNo, reply: ReplyEmpty) {
-        serve(&self.0, request, target("syncfs", ino, &[]), |call| call.sync_all(), empty(reply));
+        serve(&self.0, request, target(Syncfs, ino, &[]), |call| call.sync_all().boxed(), empty(reply));
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
@@ -428,7 +435,7 @@ impl Filesystem for MountedFilesystem {
             let [total, free] = bytes.map(|bytes| bytes / u64::from(block_bytes));
             reply.statfs(total, free, free, inodes, free_inodes, block_bytes, max_name_bytes, block_bytes);
         });
-        serve(&self.0, request, target("statfs", ino, &[]), |call| call.statfs(), answer);
+        serve(&self.0, request, target(Statfs, ino, &[]), |call| call.statfs().boxed(), answer);
     }
 
     fn setxattr(
@@ -442,20 +449,22 @@ impl Filesystem for MountedFilesystem {
         _kill_sgid: bool,
         reply: ReplyEmpty,
     ) {
-        let work = |call: Call| call.setxattr(owned(name), value.to_vec(), flags);
-        serve(&self.0, request, target("setxattr", ino, &[ino]), work, empty(reply));
+        let work = |call: Call| call.setxattr(owned(name), value.to_vec(), flags).boxed();
+        serve(&self.0, request, target(Setxattr, ino, &[ino]), work, empty(reply));
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        serve(&self.0, request, target("getxattr", ino, &[]), |call| call.getxattr(owned(name)), xattr(reply, size));
+        let work = |call: Call| dispatch!(call.getxattr(owned(name)));
+        serve(&self.0, request, target(Getxattr, ino, &[]), work, xattr(reply, size));
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        serve(&self.0, request, target("listxattr", ino, &[]), |call| call.listxattr(), xattr(reply, size));
+        serve(&self.0, request, target(Listxattr, ino, &[]), |call| dispatch!(call.listxattr()), xattr(reply, size));
     }
 
     fn removexattr(&self, request: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        serve(&self.0, request, target("removexattr", ino, &[ino]), |call| call.removexattr(owned(name)), empty(reply));
+        let work = |call: Call| call.removexattr(owned(name)).boxed();
+        serve(&self.0, request, target(Removexattr, ino, &[ino]), work, empty(reply));
     }
 
     fn getlk(
@@ -474,7 +483,7 @@ impl Filesystem for MountedFilesystem {
             let held: FileLock = Option::unwrap_or_default(conflict);
             reply.locked(held.start, held.end, convert::lock_type(held.kind()), held.pid);
         });
-        serve(&self.0, request, target("getlk", ino, &[]), |call| call.test_lock(handle, wanted), answer);
+        serve(&self.0, request, target(Getlk, ino, &[]), |call| dispatch!(call.test_lock(handle, wanted)), answer);
     }
 
     fn setlk(
@@ -491,7 +500,8 @@ impl Filesystem for MountedFilesystem {
         reply: ReplyEmpty,
     ) {
         let wanted = FileLock { start, end, ..convert::file_lock(owner, kind, pid) };
-        serve(&self.0, request, target("setlk", ino, &[]), |call| call.set_lock(handle, wanted, waits), empty(reply));
+        let work = |call: Call| dispatch!(call.set_lock(handle, wanted, waits));
+        serve(&self.0, request, target(Setlk, ino, &[]), work, empty(reply));
     }
 
     fn flock(
@@ -506,6 +516,7 @@ impl Filesystem for MountedFilesystem {
         reply: ReplyEmpty,
     ) {
         let wanted = FileLock { end: END_OF_FILE, is_flock: true, ..convert::file_lock(owner, kind, pid) };
-        serve(&self.0, request, target("flock", ino, &[]), |call| call.set_lock(handle, wanted, waits), empty(reply));
+        let work = |call: Call| dispatch!(call.set_lock(handle, wanted, waits));
+        serve(&self.0, request, target(Flock, ino, &[]), work, empty(reply));
     }
 }

@@ -41,9 +41,6 @@ impl Conflict {
 impl Call {
     /// Returns a lock that prevents the wanted one.
     pub async fn test_lock(self, handle: FileHandle, wanted: FileLock) -> Result<Option<FileLock>> {
-        if self.is_in_snapshot() {
-            return Ok(self.mount.snapshot_locks.conflict(self.ino, wanted));
-        }
         if let Some(locks) = self.mount.locks.get(self.ino) {
             // Earlier releases come first.
             drop(locks.holders.lock().await);
@@ -63,9 +60,6 @@ impl Call {
 
     /// Takes, changes or releases a lock.
     pub async fn set_lock(self, handle: FileHandle, wanted: FileLock, waits: bool) -> Result<()> {
-        if self.is_in_snapshot() {
-            return Box::pin(self.lock_in_snapshot(handle, wanted, waits)).await;
-        }
         let locks = self.mount.locks.get_or_add(self.ino);
         let began = Instant::now();
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);

@@ -12,6 +12,7 @@ use crate::Result;
 use crate::requests::call::{Call, Rights, as_user};
 use crate::requests::convert::{self, errno};
 use crate::requests::data::Opened;
+use crate::snapshots::call::SnapshotCall;
 
 /// Time within which the kernel repeats a system call that has got ESTALE.
 const RETRY_TIME: Duration = Duration::from_secs(1);
@@ -125,9 +126,6 @@ impl Call {
     }
 
     pub async fn lookup(self, name: Vec<u8>) -> Result<Entry> {
-        if self.is_in_snapshot() {
-            return Box::pin(self.lookup_in_snapshot(&name)).await;
-        }
         let cache = self.mount.connection.cache().await;
         if name == b"." || name == b".." {
             return Box::pin(self.lookup_dots(&cache, name == b"..")).await;
@@ -137,7 +135,7 @@ impl Call {
             let found =
                 cache.inode(self.ino, self.reader(&cache)).find(&name).await.map_err(errno).map_err(in_directory)?;
             if name == DIRECTORY.as_bytes() && found.value.as_ref().is_none_or(Metadata::is_in_snapshot) {
-                return Box::pin(self.lookup_snapshots(&cache)).await;
+                return Box::pin(SnapshotCall(self).lookup_snapshots(&cache)).await;
             }
             // Another client has replaced a file between lookup and open. The kernel does not try a third time, so the
             // file stays open for a moment.
@@ -235,7 +233,7 @@ impl Call {
         if !convert::flags(flags).contains(OFlags::TRUNC) {
             self.mount.check_damage(found.ino())?;
         }
-        let inode = cache.inode(found.ino(), self.caller(cache, Rights::Groups));
+        let inode = cache.inode(found.ino(), self.caller(Rights::Groups));
         let file = match inode.open(convert::writes(flags), convert::access_mask(flags)).await.map_err(errno) {
             Err(Errno::ESTALE) => return Ok(None),
             // Only the kernel knows all rights of the caller. It looks the name up again, and checks them.

@@ -8,6 +8,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use fuser::{Errno, FileHandle, INodeNo, Request, RequestId};
+use futures_util::future::BoxFuture;
 use pando_client::OuterCache as _;
 use pando_client::internal::{Author, as_author};
 use pando_crash_records::kinds;
@@ -22,6 +23,7 @@ use crate::metrics::MountMetrics;
 use crate::mounted::Mounted;
 use crate::requests::call::Call;
 use crate::requests::locks::LOCK_OF_ANOTHER_OWNER;
+use crate::requests::operation::{Change, Operation};
 
 /// A request that takes longer is logged.
 const SLOW_TIME: Duration = Duration::from_secs(1);
@@ -31,8 +33,7 @@ const UNKNOWN_CAUSE: &str = "the cluster";
 /// The object of a request.
 #[derive(Clone, Copy)]
 pub struct Target<'t> {
-    /// The name of the request, for the log.
-    pub operation: &'static str,
+    pub operation: Operation,
     pub ino: INodeNo,
     /// The directories whose locks the kernel may hold during the request.
     pub locked: &'t [INodeNo],
@@ -52,24 +53,36 @@ fn author_of(mount: &Mounted, target: Target<'_>, thread: u32) -> Option<Author>
         // The kernel would drop a page that is refused, so no loss stops this request.
         return Some(Author { session, known_losses: u64::MAX });
     }
-    let is_change = matches!(target.operation, "write" | "fallocate" | "copy_file_range")
-        || crate::snapshots::is_change(target.operation);
+    let is_change = target.operation.change().is_some();
     is_change.then(|| Author { known_losses: losses.count(), session: losses.session_of_author(thread) })
 }
+
+/// Returns the work of a request for [`serve`]. Chooses between a method of [`Call`] and the one of the same name of
+/// [`SnapshotCall`](crate::snapshots::call::SnapshotCall).
+macro_rules! dispatch {
+    ($call:ident.$method:ident($($argument:expr),*)) => {
+        if $call.mount.snapshots.contains($call.ino) {
+            $crate::snapshots::call::SnapshotCall($call).$method($($argument),*).boxed()
+        } else {
+            $call.$method($($argument),*).boxed()
+        }
+    };
+}
+pub(crate) use dispatch;
 
 /// Runs a request.
 ///
 /// The work begins on the thread that has read the request, because a hop to another thread costs more than an answer
 /// from the cache. Work that has to wait continues on the runtime.
-pub fn serve<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
+pub fn serve<T: Send + 'static>(
     mount: &Arc<Mounted>,
     request: &Request,
     target: Target<'_>,
-    work: impl FnOnce(Call) -> F,
+    work: impl FnOnce(Call) -> BoxFuture<'static, Result<T>>,
     reply: impl FnOnce(Result<T>) + Send + 'static,
 ) {
     let began = Instant::now();
-    let is_lookup = u64::from(target.operation == "lookup");
+    let is_lookup = u64::from(target.operation == Operation::Lookup);
     let last_request = crate::hand_over::device::first_id(request.request_id()) | is_lookup;
     mount.facts.set_nonzero(&kinds::Mount { last_request, last_activity: time_since_boot(), ..Default::default() });
     begin(mount, request, target, began, work, reply);
@@ -83,12 +96,12 @@ pub fn serve<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     }
 }
 
-fn begin<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
+fn begin<T: Send + 'static>(
     mount: &Arc<Mounted>,
     request: &Request,
     target: Target<'_>,
     began: Instant,
-    work: impl FnOnce(Call) -> F,
+    work: impl FnOnce(Call) -> BoxFuture<'static, Result<T>>,
     reply: impl FnOnce(Result<T>) + Send + 'static,
 ) {
     if mount.kernel.is_ending() {
@@ -98,12 +111,12 @@ fn begin<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
     let id = request.request_id();
     let pid = request.pid();
     let ino = mount.kernel.to_cluster(ino);
-    let inodes = locked.iter().map(|dir| mount.kernel.to_cluster(*dir)).chain([ino]);
-    if crate::snapshots::is_refused(mount, operation, inodes) {
+    let mut inodes = locked.iter().map(|dir| mount.kernel.to_cluster(*dir)).chain([ino]);
+    if operation.change() == Some(Change::Metadata) && inodes.any(|ino| mount.snapshots.contains(ino)) {
         count_request(mount, operation, began, Some(&Errno::EROFS));
         return reply(Err(Errno::EROFS));
     }
-    let span = tracing::debug_span!("request", operation, id = id.0, ino, pid);
+    let span = tracing::debug_span!("request", operation = operation.name(), id = id.0, ino, pid);
     let _runtime = mount.runtime.enter();
     // The author comes first, so that either the check or the cache sees each loss.
     let author = author_of(mount, target, pid);
@@ -112,7 +125,7 @@ fn begin<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
         return reply(Err(errno));
     }
     // The span stays outside of the box, which saves a copy of the large future.
-    let mut work = Box::pin(work(Call::new(Arc::clone(mount), request, ino))).instrument(span);
+    let mut work = work(Call::new(Arc::clone(mount), request, ino)).instrument(span);
     let page_losses = target.mapped_by.map(|_| Arc::clone(&mount.aftermath.losses));
     let mut poll = move |context: &mut Context<'_>| {
         let outcome = as_author(author, || Pin::new(&mut work).poll(context));
@@ -147,7 +160,7 @@ struct Waiting {
     /// The number of the inode in the cluster.
     ino: u64,
     began: Instant,
-    work: Pin<Box<dyn Future<Output = Result<Value>> + Send>>,
+    work: BoxFuture<'static, Result<Value>>,
     reply: Box<dyn FnOnce(Result<Value>) + Send>,
 }
 
@@ -155,22 +168,23 @@ fn continue_on_runtime(mount: &Arc<Mounted>, target: Target<'_>, waiting: Waitin
     let Target { operation, locked, is_direct, .. } = target;
     let Waiting { id, pid, ino, began, work, reply } = waiting;
     if let Some(metrics) = &mount.metrics {
-        metrics.misses.with_label_values(&[operation]).inc();
+        metrics.misses.with_label_values(&[operation.name()]).inc();
     }
 
     let locked: Vec<u64> = locked.iter().map(|dir| mount.kernel.to_cluster(*dir)).collect();
     for dir in &locked {
         mount.kernel.set_busy(*dir, true);
     }
-    let written_ino = if operation == "write" { ino } else { 0 };
-    let record = mount.records.add(&kinds::Request { id: id.0, written_ino, is_lookup: operation == "lookup" });
+    let written_ino = if operation == Operation::Write { ino } else { 0 };
+    let record =
+        mount.records.add(&kinds::Request { id: id.0, written_ino, is_lookup: operation == Operation::Lookup });
     let (signal, signalled) = watch::channel(false);
     mount.waiting.lock().insert(id, signal);
     let mount = Arc::clone(mount);
     pando_rpc::spawn(async move {
         let finished = tokio::select! {
             biased;
-            outcome = log_if_slow(work, &mount, operation, ino, pid) => Ok(outcome),
+            outcome = log_if_slow(work, &mount, operation.name(), ino, pid) => Ok(outcome),
             () = mount.processes.killed(pid, signalled, is_direct) => Err(Errno::EINTR),
             () = tokio::time::sleep(mount.deadline) => Err(Errno::EIO),
         };
@@ -193,9 +207,9 @@ fn continue_on_runtime(mount: &Arc<Mounted>, target: Target<'_>, waiting: Waitin
     });
 }
 
-fn count_request(mount: &Mounted, operation: &str, began: Instant, error: Option<&Errno>) {
+fn count_request(mount: &Mounted, operation: Operation, began: Instant, error: Option<&Errno>) {
     if let Some(metrics) = &mount.metrics {
-        metrics.count_request(operation, began.elapsed(), error);
+        metrics.count_request(operation.name(), began.elapsed(), error);
     }
 }
 

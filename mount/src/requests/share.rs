@@ -32,7 +32,7 @@ impl Call {
         }
         let (open, file) = self.file(handle).await?;
         let cache = file.cache();
-        let caller = self.caller(cache, Rights::Groups);
+        let caller = self.caller(Rights::Groups);
         let lender = cache.inode(source, caller.clone());
         let found = lender.metadata().await.map_err(errno)?.value;
         let source = (source, found.version());

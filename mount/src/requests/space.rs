@@ -38,7 +38,7 @@ impl Call {
         }
         let inode = cache.inode(self.ino, self.reader(&cache));
         let (cluster, quotas) = tokio::join!(cache.client().statfs(), async {
-            if self.is_in_snapshot() { Ok(Vec::new()) } else { inode.quotas().await }
+            if self.mount.snapshots.contains(self.ino) { Ok(Vec::new()) } else { inode.quotas().await }
         });
         let cluster = cluster.map_err(errno)?;
         // A file without a name has no quota, and the call has to succeed for it too.

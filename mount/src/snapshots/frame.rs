@@ -9,8 +9,8 @@ use pando_client::FileKind;
 use crate::Result;
 use crate::handles::listing::Page;
 use crate::options::Frame;
-use crate::requests::call::Call;
 use crate::requests::convert::{ABSENT, BLOCK_BYTES, PREFERRED_IO_BYTES};
+use crate::snapshots::call::SnapshotCall;
 
 /// The numbers of the directory and of its file. No inode of a cluster has them: their lower 48 bits are 0.
 pub const FRAME_DIR: u64 = 1 << 48;
@@ -67,10 +67,10 @@ impl MountedFrame {
     }
 }
 
-impl Call {
+impl SnapshotCall {
     /// Returns the frame, if the request is addressed to its directory or to its file.
     pub fn frame(&self) -> Option<&MountedFrame> {
-        self.mount.frame.as_ref().filter(|_| matches!(self.ino, FRAME_DIR | FRAME_FILE))
+        self.state().frame.as_ref().filter(|_| matches!(self.ino, FRAME_DIR | FRAME_FILE))
     }
 
     pub fn attributes_in_frame(&self, frame: &MountedFrame) -> FileAttr {

@@ -12,8 +12,8 @@ use tokio::sync::Notify;
 
 use crate::Result;
 use crate::handles::lock_table::{lock_from_record, lock_to_record};
-use crate::requests::call::Call;
 use crate::requests::locks::LOCK_OF_ANOTHER_OWNER;
+use crate::snapshots::call::SnapshotCall;
 
 /// Time between two checks whether a waiting process has got a signal.
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -100,12 +100,6 @@ impl SnapshotLocks {
         self.record(ino);
     }
 
-    /// Ends the locks of fcntl(2) of a process that closes a descriptor.
-    pub fn release_owner(&self, ino: u64, owner: LockOwner) {
-        self.release_ranges(ino, |(_, held)| held.owner == owner.0);
-        self.record(ino);
-    }
-
     fn release_ranges(&self, ino: u64, is_released: impl Fn(&Range) -> bool) {
         let mut files = self.ranges.lock();
         let Some(ranges) = files.get_mut(&ino) else { return };
@@ -164,10 +158,22 @@ impl SnapshotLocks {
     }
 }
 
-impl Call {
+impl SnapshotCall {
+    /// Ends the locks of fcntl(2) of a process that closes a descriptor.
+    pub async fn flush(self, _: FileHandle, owner: LockOwner) -> Result<()> {
+        self.state().locks.release_ranges(self.ino, |(_, held)| held.owner == owner.0);
+        self.state().locks.record(self.ino);
+        // On a mount of one snapshot, the kernel keeps the locks itself. It sends no further such request after ENOSYS.
+        if self.state().shows_one() { Err(Errno::ENOSYS) } else { Ok(()) }
+    }
+
+    pub async fn test_lock(self, _: FileHandle, wanted: FileLock) -> Result<Option<FileLock>> {
+        Ok(self.state().locks.conflict(self.ino, wanted))
+    }
+
     /// Takes, changes or releases a lock on a file in a snapshot.
-    pub async fn lock_in_snapshot(&self, handle: FileHandle, wanted: FileLock, waits: bool) -> Result<()> {
-        let locks = &self.mount.snapshot_locks;
+    pub async fn set_lock(self, handle: FileHandle, wanted: FileLock, waits: bool) -> Result<()> {
+        let locks = &self.state().locks;
         // fcntl(2) gives exclusive locks only to writers, so its locks never conflict here.
         if !wanted.is_flock {
             return locks.set_range(self.ino, handle, wanted).map(|()| locks.record(self.ino));

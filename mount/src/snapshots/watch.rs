@@ -19,14 +19,14 @@ const REPLY_TIME: Duration = Duration::from_secs(1);
 
 /// Enables the caches of a mount of one snapshot. Returns the task that keeps checking.
 pub fn start(mount: &Arc<Mounted>) -> Option<tokio::task::JoinHandle<()>> {
-    let top = mount.one_snapshot.clone()?;
+    let top = mount.snapshots.top.clone()?;
     enable(mount);
     Some(pando_rpc::spawn(watch(Arc::clone(mount), top)))
 }
 
 fn enable(mount: &Mounted) {
     // Such a mount has no leases, whose copies would take this memory.
-    mount.snapshot_cache.enable(mount.options.cache.bytes / 2);
+    mount.snapshots.cache.enable(mount.options.cache.bytes / 2);
 }
 
 async fn watch(mount: Arc<Mounted>, top: SnapshotPath) {
@@ -37,8 +37,8 @@ async fn watch(mount: Arc<Mounted>, top: SnapshotPath) {
             && tokio::time::timeout(CHECK_INTERVAL, client.ended()).await.is_err()
             && is_readable(&client, &top).await
         {}
-        mount.snapshot_cache.disable();
-        mount.unopened.clear();
+        mount.snapshots.cache.disable();
+        mount.snapshots.unopened.clear();
         invalidate_all(&mount).await;
         tokio::time::sleep(REPLY_TIME).await;
         invalidate_all(&mount).await;
@@ -64,6 +64,7 @@ async fn is_readable(client: &Client, top: &SnapshotPath) -> bool {
 
 async fn invalidate_all(mount: &Arc<Mounted>) {
     let mount = Arc::clone(mount);
-    let send = move || mount.snapshot_nodes.known().into_iter().for_each(|ino| mount.kernel.invalidate_attributes(ino));
+    let send =
+        move || mount.snapshots.nodes.known().into_iter().for_each(|ino| mount.kernel.invalidate_attributes(ino));
     let _ = tokio::task::spawn_blocking(send).await;
 }
