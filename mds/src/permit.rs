@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use pando_cluster_map::ClusterMap;
-use pando_mds_core::api::{Crossing, Done, Limits, Outcome};
+use pando_mds_core::api::{Crossing, Done, Limits, Outcome, Task};
 use pando_mds_core::cross_subtree::InsertMode;
 use pando_mds_core::leases::LeasedCopy;
 use pando_proto::mds::change_snapshot_request::Change as SnapshotChange;
@@ -194,6 +194,9 @@ fn needed_right(operation: &Operation, outcome: &Outcome, has_read: bool) -> Rig
             let has_writes = change.as_ref().is_some_and(|change| !change.writes.is_empty());
             operation.op.as_ref().map_or(Right::Write, |op| needed_for_success(op, has_writes))
         }
+        // A snapshot answers for itself whether it may be written.
+        Outcome::Continue(task, _) if matches!(**task, Task::ReadSnapshot(_)) => Right::Read,
+        Outcome::Continue(..) => operation.op.as_ref().map_or(Right::Write, |op| needed_for_success(op, false)),
         Outcome::AwaitAppends(..)
         | Outcome::NeedInos(_)
         | Outcome::NeedSpill(_)

@@ -17,16 +17,13 @@ mod indexes;
 mod reader;
 mod unshare;
 
-pub(crate) use self::changer::{BeforeReplacement, Changer, add_states, check_change, check_hold, info_of};
+pub(crate) use self::changer::{BeforeReplacement, Changer, add_states, info_of};
 pub(crate) use self::clearing::clear;
 pub(crate) use self::cutter::{Cutter, DOWNGRADE_TIME, HOLD_TIME};
 pub(crate) use self::indexes::{Indexes, check_progress};
 pub(crate) use self::reader::Reader;
 pub(crate) use self::unshare::{Owner, unshare};
-pub(crate) use pando_mds_core::snapshots::{removed, unknown};
+pub(crate) use pando_mds_core::snapshots::{FULL, removed, unknown};
 
 /// The cache of a rank for the inodes below `.snapshots`.
 pub(crate) type ShownCache = std::cell::RefCell<pando_mds_core::snapshots::ShownCache>;
-
-/// The reason why a full cluster makes no snapshot.
-pub(crate) const FULL: &str = "the cluster is full, and a snapshot would keep what is deleted: free some space first";

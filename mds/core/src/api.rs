@@ -4,7 +4,8 @@
 //! 1. [`Namespace::apply`](crate::Namespace::apply) decides. It changes nothing.
 //! 2. If the outcome is not `Done`, the shell does what the outcome asks for, and applies the operation again: it
 //!    fetches missing records, waits until an inode is unblocked, or gets inode numbers. `Cross` sends the client to
-//!    another subtree. `CrossSubtree` starts a transaction, see [`crate::subtree::cross_subtree`].
+//!    another subtree. `CrossSubtree` starts a transaction, see [`crate::cross_subtree`]. `Continue` names the task that
+//!    has the answer.
 //! 3. If the decision has writes, the commit order ([`crate::store::pipeline`]) chooses the batch for them. Then
 //!    [`Namespace::commit`](crate::Namespace::commit) makes them visible to later operations.
 //! 4. The reply leaves when the batch and all `reads` are durable (I2, R6).
@@ -17,13 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_proto::mds::{InodeRecord, OperationResult, PurgeRecord};
+use pando_proto::mds::{InodeRecord, OperationResult, PurgeRecord, Retention};
 use pando_proto::rights::{Right, Squash};
 use pando_proto::{ClientId, Error, Ino, ShardId, SubtreeId};
 use smallvec::SmallVec;
 
 use crate::cache::delta::CacheDelta;
-use crate::features::trash::Keeping;
+pub use crate::features::hooks::Task;
 pub use crate::store::pool_io::{BatchId, Fetch, FetchToken, Fetched, Reads, Write};
 use crate::subtree::cross_subtree::types::CrossSubtreeOp;
 pub use crate::subtree::cross_subtree::types::{Crossing, Crossings};
@@ -62,6 +63,19 @@ pub struct Context {
     pub map_epoch: u64,
     /// The operation has fetched records again and again, and the cluster has lost some. So a missing one is lost (R113).
     pub suspects_loss: bool,
+}
+
+/// The way in which a subtree keeps the deletions of one moment.
+#[derive(Clone, Debug)]
+pub struct Keeping {
+    /// The time by the clock of the rank. An entry of a log has the time of its client instead.
+    pub now: i64,
+    /// The retention of a name that is removed now. `None` if no trash covers the subtree.
+    pub retention: Option<Retention>,
+    /// The nearest subtree at or above this one that cannot be merged.
+    pub fixed_subtree: SubtreeId,
+    /// This subtree, and those above it.
+    pub subtrees: Arc<[u64]>,
 }
 
 /// The locked ranges that one user may have in a file.
@@ -154,6 +168,8 @@ pub enum Outcome {
     NeedMerge(SubtreeId),
     /// The operation changes several subtrees and becomes a transaction (R18).
     CrossSubtree(Box<CrossSubtreeOp>, Reads),
+    /// The shell carries out this task, whose answer waits until the batches are durable.
+    Continue(Box<Task>, Reads),
     /// The operation is decided.
     Done(Done),
 }
@@ -167,10 +183,37 @@ pub struct Done {
     pub reads: Reads,
     /// The change for [`Namespace::commit`](crate::Namespace::commit). It is `None` for reads and errors.
     pub change: Option<Change>,
+    /// The reply lets a handle write the objects of this file.
+    pub written_file: Option<Ino>,
+}
+
+impl Done {
+    /// Returns a decision that changes nothing.
+    pub fn unchanged(result: Result<OperationResult, Error>, reads: Reads) -> Self {
+        Self { result, reads, change: None, written_file: None }
+    }
+}
+
+/// The kinds of changes for which the shell has something to do before the commit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// Nothing is to be done.
+    #[default]
+    Ordinary,
+    /// Only the mark of a file with a writer changes (R110). That works in a full cluster too.
+    Mark,
+    /// An entry of a replaced tree moves out of the way (R130). That may use the reserve.
+    Clearing,
+    /// A file lends its objects. Writes whose calls have failed need a fence first (R109).
+    Loan,
+    /// A clone gets an end. The map has to start the sweep of the clones first (R128).
+    EndOfClone,
+    /// A clone gives way, unless the map shows that it is in use (R179).
+    Eviction,
 }
 
 /// Change that was decided and is not committed yet.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Change {
     /// Records to write; each key occurs once at most. A client's copy has none.
     pub writes: Vec<Write>,
@@ -178,6 +221,8 @@ pub struct Change {
     pub(crate) memory: Box<CacheDelta>,
     /// Work for the shell after the batch is durable.
     pub follow_up: Vec<FollowUp>,
+    /// The kind of the change.
+    pub purpose: Purpose,
 }
 
 /// Work for the shell after a batch is durable.

@@ -24,7 +24,7 @@ pub struct Config {
     /// The number of the last loss of a placement group, or 0 (R125).
     pub last_loss: u64,
     /// The part of the subtree that a clone may have replaced (R132).
-    pub old_trees: crate::features::clones::OldTrees,
+    pub old_trees: OldTrees,
     /// Open handles a session may have (EMFILE beyond).
     pub max_handles_per_session: usize,
     /// Largest file in bytes (EFBIG beyond).
@@ -41,6 +41,18 @@ pub struct Config {
     pub marks_writers: bool,
     /// The writes of a change go to OSDs. A client's copy needs none.
     pub stores_records: bool,
+}
+
+/// The part of a subtree that may be in an old tree, by the cluster map.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum OldTrees {
+    /// The cluster has never replaced a tree.
+    #[default]
+    Nowhere,
+    /// The inode of the subtree's root shows whether that has old trees.
+    BelowRoot,
+    /// The whole subtree is in an old tree.
+    Everywhere,
 }
 
 impl Config {

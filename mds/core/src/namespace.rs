@@ -12,9 +12,7 @@ use smallvec::SmallVec;
 use crate::Config;
 use crate::api::{BatchId, CacheCounters, CacheUsage, Change, Fetch, FetchToken, Fetched, FollowUp, Write};
 use crate::cache::Cache;
-use crate::features::snapshots::{Coverage, LastRun};
-use crate::features::usage::Ledger;
-use crate::features::usage::unnamed_size;
+use crate::features::hooks::Ledger;
 use crate::files::block_reason::BlockReason;
 use crate::files::handles::{HandleChange, Handles};
 use crate::files::inos::{InoRange, Inos};
@@ -22,7 +20,8 @@ use crate::files::object_writers::{EndedWriters, WriterEnd};
 use crate::inline::known_limits::InlineLimits;
 use crate::inline::placement::Placement;
 use crate::leases::Journals;
-use crate::store::inode::{encode, range_of};
+use crate::store::coverage::Coverage;
+use crate::store::inode::{encode, range_of, unnamed_size};
 use crate::store::records::Key;
 use crate::subtree::bounds::SubtreeBounds;
 use crate::subtree::cross_subtree::locks::Locks;
@@ -87,8 +86,6 @@ pub struct Namespace {
     pub(crate) ledger: Ledger,
     /// The snapshots that may read the records (R104).
     pub(crate) coverage: Coverage,
-    /// The facts about the last operation that concern snapshots.
-    pub(crate) last_run: LastRun,
 }
 
 impl Namespace {
@@ -395,7 +392,7 @@ impl Namespace {
     /// Removes the record `p/<ino>` after the deletes of the purge are durable. Commit the change, then wake the
     /// operations that wait for the inode.
     pub fn purge_done(&mut self, ino: Ino) -> Change {
-        let mut change = Change { writes: Vec::new(), memory: Box::default(), follow_up: Vec::new() };
+        let mut change = Change::default();
         change.writes.push(Write { key: Key::Purge(ino), value: None });
         change.memory.blocked.push((ino, None));
         change
@@ -422,7 +419,7 @@ impl Namespace {
         }
         let value = Some(encode(&PurgeRecord { subtree, ..*record }));
         let writes = vec![Write { key: Key::Purge(ino), value }];
-        Some(Change { writes, memory: Box::default(), follow_up: Vec::new() })
+        Some(Change { writes, ..Change::default() })
     }
 
     /// Closes the handles of a session that ended. Returns the inodes without further handles; pass each to

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use pando_cluster_map::{ClusterMap, Feature, PgState, placement};
+use pando_cluster_map::{ClusterMap, PgState, placement};
 use pando_mds_core::check::Finding;
 use pando_mds_core::repair::{self, Damage, FoundObject, KnownRecords, Loss, Plan, PlannedStep, SubtreeRoot, Way};
 use pando_proto::generation::{MAX_VINTAGE, original_of_copy, with_vintage};

@@ -1,52 +1,18 @@
 //! Requests that make or remove a snapshot of a subtree's root, or change its schedule.
 
-use pando_cluster_map::snapshots::check_schedule;
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
+use pando_mds_core::snapshots::never_promoted;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::{CreateSnapshot, ListSnapshotsResponse, SnapshotInfo};
 use pando_proto::mon::change_snapshots_request::Change as MapChange;
 use pando_proto::mon::{HoldSnapshot, RemoveSnapshots, SetSchedule, Snapshot, SnapshotUser};
-use pando_proto::snapshots::{JOB_PREFIX, check_name};
+use pando_proto::snapshots::JOB_PREFIX;
 use pando_proto::{ClientId, Errno, Error, Ino, Reason, SubtreeId};
 
 use super::{Cutter, unknown};
 
 /// The nanoseconds after which a watched snapshot ends, also if its tree has not changed (R129).
 const WATCH_NANOS: i64 = 7 * 24 * 3600 * 1_000_000_000;
-
-/// Checks the form of a change, before its directory becomes a subtree.
-pub(crate) fn check_change(change: Option<Change>, has_session: bool) -> Result<Change, Error> {
-    let invalid = |message: &str| Error::new(Reason::InvalidRequest, message);
-    let change = change.ok_or_else(|| invalid("the request names no change"))?;
-    match &change {
-        Change::Create(create) if create.is_temporary && !has_session => {
-            return Err(invalid("a temporary snapshot needs a session"));
-        }
-        Change::Hold(_) if !has_session => return Err(invalid("only a session can hold a snapshot")),
-        Change::Create(create) if create.is_watched && !create.is_temporary => {
-            return Err(invalid("only a temporary snapshot can be watched"));
-        }
-        Change::Create(create) if !create.is_temporary || !create.name.is_empty() => check_name(&create.name)?,
-        Change::Schedule(schedule) if schedule.every_seconds > 0 => check_schedule(*schedule)?,
-        _ => {}
-    }
-    Ok(change)
-}
-
-fn never_promoted() -> Error {
-    let text = "no job has promoted this directory, and you may not take a snapshot of it: run a job with --promote \
-                first, or name a snapshot as the base";
-    Error::explained(Errno::ENODATA, text.to_owned())
-}
-
-/// Refuses a hold for which a directory must not become a subtree. Only a promoted one gets a snapshot for a reader (R159).
-pub(crate) fn check_hold(change: Change, is_root: bool, first_after_promotion: u32) -> Result<Change, Error> {
-    match change {
-        Change::Hold(1..) if !is_root => Err(super::removed()),
-        Change::Hold(0) if !is_root && first_after_promotion == 0 => Err(never_promoted()),
-        change => Ok(change),
-    }
-}
 
 /// Returns a snapshot as clients see it.
 pub(crate) fn info_of(snapshot: &Snapshot) -> SnapshotInfo {

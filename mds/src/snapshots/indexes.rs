@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
 use pando_mds_core::api::Fetched;
 use pando_mds_core::records::Key;
 use pando_mds_core::snapshots::{

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
 use pando_mds_core::snapshots::{IndexedDir, Indexer};
 use pando_mds_core::sweep::{IndexSweep, Scan};
 use pando_proto::mon::WantedIndex;

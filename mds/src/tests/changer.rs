@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pando_cluster_map::{ClusterMap, Command};
 use pando_mds_core::records::Key;
+use pando_mds_core::snapshots::check_change;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::*;
 use pando_proto::mon::change_snapshots_request::Change as MapChange;
@@ -12,7 +13,7 @@ use pando_proto::mon::{ChangeSnapshotsRequest, RemoveSnapshots, Snapshot};
 use pando_proto::{ClientId, Epoch, Errno, Ino, Reason};
 
 use super::recorder::*;
-use crate::snapshots::{Changer, Reader, add_states, check_change};
+use crate::snapshots::{Changer, Reader, add_states};
 
 fn create(name: &str, is_temporary: bool) -> Change {
     Change::Create(CreateSnapshot { name: name.to_owned(), is_temporary, ..CreateSnapshot::default() })

@@ -7,9 +7,9 @@ use pando_proto::{Error, Ino, is_file_name};
 use super::names::Names;
 use super::{Cache, Slot, names_of};
 use crate::api::{Fetch, FetchToken, Fetched};
-use crate::features::snapshots::{DerivedNames, Extent};
 use crate::operation::interrupt::corrupt;
 use crate::store::inode::{self, Dentry, Inode};
+use crate::store::pool_io::{DerivedNames, Extent};
 use crate::store::records::Key;
 use std::sync::Arc;
 

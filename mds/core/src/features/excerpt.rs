@@ -218,20 +218,6 @@ impl Excerpt {
     }
 }
 
-/// Collects results. Missing records do not end the iteration, so that one round fetches all of them.
-pub(crate) fn collect_all<T>(results: impl IntoIterator<Item = OpResult<T>>) -> OpResult<Vec<T>> {
-    let mut found = Vec::new();
-    let mut is_missing = false;
-    for result in results {
-        match result {
-            Ok(item) => found.push(item),
-            Err(Interrupt::Missing) => is_missing = true,
-            Err(stop) => return Err(stop),
-        }
-    }
-    if is_missing { Err(Interrupt::Missing) } else { Ok(found) }
-}
-
 /// Returns the result of a reader for the shell: `None` if records are missing.
 pub(crate) fn for_shell<T>(result: OpResult<T>) -> Result<Option<T>, Error> {
     match result {

@@ -1,4 +1,4 @@
-//! The features that stand on the namespace.
+//! The features that stand on the namespace. The other folders reach them only through `hooks`.
 //!
 //! | folder or file | contents |
 //! |---|---|
@@ -15,6 +15,7 @@ pub mod check;
 pub mod clones;
 pub mod excerpt;
 pub mod expiry;
+pub(crate) mod hooks;
 pub(crate) mod pacer;
 pub mod repair;
 pub mod restore;

@@ -9,14 +9,13 @@ use pando_proto::rights::Squash;
 use pando_proto::{Errno, Error, Ino};
 
 use crate::api::FollowUp;
-use crate::features::repair::lost_parts::check_whole;
 use crate::files::block_reason::BlockReason;
 use crate::files::handles::HandleChange;
 use crate::files::object_history;
 use crate::operation::interrupt::{Interrupt, OpResult};
 use crate::operation::permission::Credentials;
 use crate::operation::view::View;
-use crate::store::inode::{Inode, S_ISGID, S_ISUID, encode, in_objects, raise_version, shared_objects};
+use crate::store::inode::{Inode, S_ISGID, S_ISUID, check_whole, encode, in_objects, raise_version};
 use crate::store::records::Key;
 
 /// An inline file of at most this size takes changes of any length.

@@ -13,7 +13,7 @@ use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{CloseResponse, OperationResult};
 
 use crate::Namespace;
-use crate::api::{Context, Outcome};
+use crate::api::{Context, Outcome, Purpose};
 use crate::operation::interrupt::OpResult;
 use crate::operation::view::View;
 use crate::store::inode::{Inode, end_kept_tag, in_objects, raise_version};
@@ -131,7 +131,7 @@ pub(crate) fn may_be_written(view: &View<'_>, ino: Ino, inode: &Inode) -> bool {
 
 /// Marks the file whose objects a handle can write with the answer to an operation.
 pub(crate) fn mark_written_file(view: &mut View<'_>, op: Option<&Op>) -> OpResult<()> {
-    let Some(ino) = view.ns.last_run.written_file.filter(|_| view.ns.config.marks_writers) else { return Ok(()) };
+    let Some(ino) = view.written_file.filter(|_| view.ns.config.marks_writers) else { return Ok(()) };
     if !matches!(op, Some(Op::Open(_))) && !view.ns.handles.has_writer(ino) {
         return Ok(());
     }
@@ -141,7 +141,7 @@ pub(crate) fn mark_written_file(view: &mut View<'_>, op: Option<&Op>) -> OpResul
     let mut marked = Inode { is_being_written: true, digest: None, ..(*inode).clone() };
     end_kept_tag(&mut marked);
     if !view.has_staged(ino) {
-        view.ns.last_run.only_marks = true;
+        view.purpose = Purpose::Mark;
         marked.version += 1;
     }
     view.put_inode(ino, Arc::new(marked));

@@ -71,6 +71,7 @@ impl Namespace {
             | Outcome::AwaitAppends(..)
             | Outcome::NeedInos(_)
             | Outcome::Cross { .. }
+            | Outcome::Continue(..)
             | Outcome::NeedRoutes(_)
             | Outcome::NeedMerge(_) => {}
         }

@@ -8,14 +8,14 @@ use smallvec::SmallVec;
 use super::{MAX_MORE_BODY_BYTES, MAX_MORE_FILES, MAX_MORE_INODES, covering_dir};
 use crate::Namespace;
 use crate::api::{Context, Fetch, Reads};
-use crate::features::repair::lost_bytes;
-use crate::features::repair::lost_parts::check_whole;
+use crate::features::hooks::{check_cleared, check_living};
 use crate::files::data::check_writable;
-use crate::operation::acl::has_acl;
 use crate::operation::interrupt::{Interrupt, OpResult};
 use crate::operation::view::{SMALL_DIRECTORY, View, leased_record};
 use crate::ops::create::spread_levels;
-use crate::store::inode::{Dentry, Inode, encode_body, encode_dentry, in_objects, is_dir, is_file, shared_objects};
+use crate::store::inode::{
+    Dentry, Inode, check_whole, encode_body, encode_dentry, in_objects, is_dir, is_file, lost_bytes,
+};
 use crate::store::records::Key;
 
 /// A grant takes the inodes of directory entries until their records have so many bytes.
@@ -58,14 +58,14 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     }
     let inode = view.inode(ino)?;
     let dir = covering_dir(ino, &inode).ok_or(Errno::ESTALE)?;
-    view.check_cleared(&inode)?;
+    check_cleared(view, &inode)?;
     if dir == view.root() && dir != ino {
         let root = view.ancestor(dir)?;
-        view.check_cleared(&root)?;
+        check_cleared(view, &root)?;
     }
     // R106: a fill recalls no lease. So it comes first, unless it will store just what the session gets now (R127).
     if request.exclusive {
-        view.check_living(dir)?;
+        check_living(view, dir)?;
         view.check_stored(ino, &inode)?;
         view.check_filled(ino, &inode)?;
     } else {

@@ -12,9 +12,8 @@ use super::{KEPT_COPY_TIME, covering_dir};
 use crate::api::BatchId;
 use crate::cache::Cache;
 use crate::cache::delta::CacheDelta;
-use crate::features::clones::replacement::awaited_remains;
 use crate::operation::view::leased_record;
-use crate::store::inode::{Dentry, Inode, encode_dentry, is_dir, range_of};
+use crate::store::inode::{Dentry, Inode, awaited_remains, encode_dentry, is_dir, range_of};
 
 /// Memory of the changes of one directory, which all fit into one grant. Older changes are dropped.
 const MAX_DIRECTORY_BYTES: usize = 1 << 20;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use pando_proto::{Errno, Error, Ino, Reason, ShardId, SubtreeId};
 
+use crate::api::Task;
 use crate::subtree::cross_subtree::types::CrossSubtreeOp;
 
 /// Reason for which an operation stops. `outcome.rs` makes an [`Outcome`](crate::api::Outcome) of it.
@@ -29,6 +30,8 @@ pub(crate) enum Interrupt {
     NeedMerge(SubtreeId),
     /// The operation becomes a transaction (R18).
     CrossSubtree(Box<CrossSubtreeOp>),
+    /// A task of the shell has the answer.
+    Continue(Box<Task>),
     /// The operation fails with this errno. The path is added later.
     Posix(Errno),
     /// The operation fails with this error.
@@ -36,6 +39,12 @@ pub(crate) enum Interrupt {
 }
 
 pub(crate) type OpResult<T> = Result<T, Interrupt>;
+
+impl From<Task> for Interrupt {
+    fn from(task: Task) -> Self {
+        Self::Continue(Box::new(task))
+    }
+}
 
 impl From<Errno> for Interrupt {
     fn from(errno: Errno) -> Self {
@@ -66,4 +75,18 @@ pub(crate) fn lost(what: &str, ino: Ino) -> Error {
 
 pub(crate) fn invalid(message: &str) -> Interrupt {
     Error::new(Reason::InvalidRequest, message).into()
+}
+
+/// Collects results. Missing records do not end the iteration, so that one round fetches all of them.
+pub(crate) fn collect_all<T>(results: impl IntoIterator<Item = OpResult<T>>) -> OpResult<Vec<T>> {
+    let mut found = Vec::new();
+    let mut is_missing = false;
+    for result in results {
+        match result {
+            Ok(item) => found.push(item),
+            Err(Interrupt::Missing) => is_missing = true,
+            Err(stop) => return Err(stop),
+        }
+    }
+    if is_missing { Err(Interrupt::Missing) } else { Ok(found) }
 }

@@ -20,9 +20,7 @@ impl View<'_> {
         let step = truncate_unreported_grant(&mut view, ino);
         match (step, view.take_change()) {
             (Ok(()), Some(change)) => Outcome::TruncateFirst(ino, change),
-            (Err(Interrupt::Error(error)), _) => {
-                Outcome::Done(Done { result: Err(*error), reads: view.reads, change: None })
-            }
+            (Err(Interrupt::Error(error)), _) => Outcome::Done(Done::unchanged(Err(*error), view.reads)),
             (Err(Interrupt::Missing), _) => Outcome::Missing(view.missing),
             _ => Outcome::Wait(ino),
         }
@@ -47,7 +45,9 @@ impl View<'_> {
     fn count_lookups(&mut self, step: &OpResult<OperationResult>) {
         match step {
             Err(Interrupt::Missing) => self.count_misses(),
-            Ok(_) | Err(Interrupt::Posix(_) | Interrupt::Error(_) | Interrupt::Cross | Interrupt::CrossSubtree(_)) => {
+            Ok(_)
+            | Err(Interrupt::Posix(_) | Interrupt::Error(_) | Interrupt::Continue(_))
+            | Err(Interrupt::Cross | Interrupt::CrossSubtree(_)) => {
                 self.ns.cache.count_lookups(self.lookups);
             }
             // The operation runs again later.
@@ -80,8 +80,8 @@ impl View<'_> {
         self.count_lookups(&step);
         let result = match step {
             Ok(result) => {
-                let change = self.take_change();
-                return Outcome::Done(Done { result: Ok(result), reads: take(&mut self.reads), change });
+                let (change, written_file) = (self.take_change(), self.written_file);
+                return Outcome::Done(Done { result: Ok(result), reads: take(&mut self.reads), change, written_file });
             }
             Err(Interrupt::Missing) => return Outcome::Missing(take(&mut self.missing)),
             Err(Interrupt::Wait(ino)) => return Outcome::Wait(ino),
@@ -95,9 +95,10 @@ impl View<'_> {
             Err(Interrupt::NeedRoutes) => return Outcome::NeedRoutes(take(&mut self.routes)),
             Err(Interrupt::NeedMerge(child)) => return Outcome::NeedMerge(child),
             Err(Interrupt::CrossSubtree(op)) => return Outcome::CrossSubtree(op, take(&mut self.reads)),
+            Err(Interrupt::Continue(task)) => return Outcome::Continue(task, take(&mut self.reads)),
             Err(Interrupt::Posix(errno)) => Error::posix(errno).at(path.as_ref()),
             Err(Interrupt::Error(error)) => *error,
         };
-        Outcome::Done(Done { result: Err(result), reads: take(&mut self.reads), change: None })
+        Outcome::Done(Done::unchanged(Err(result), take(&mut self.reads)))
     }
 }

@@ -14,12 +14,10 @@ use smallvec::SmallVec;
 
 pub(crate) use self::derived::leased_record;
 use crate::Namespace;
-use crate::api::{BatchId, CacheCounters, Context, Crossings, Fetch, FollowUp, Reads};
+use crate::api::{BatchId, CacheCounters, Context, Crossings, Fetch, FollowUp, Purpose, Reads};
 use crate::cache::Slot;
 use crate::cache::delta::{CacheDelta, StagedInode};
 use crate::cache::names::{Lookup, Page};
-use crate::features::clones::replacement::Unseen;
-use crate::features::snapshots::LastRun;
 use crate::files::block_reason::BlockReason;
 use crate::files::handles::{Handle, HandleChange};
 use crate::files::inos::InoRange;
@@ -38,6 +36,17 @@ const WHOLE_DIRECTORY_LIMIT: u32 = 2 * SMALL_DIRECTORY as u32;
 const LINKS_PAGE: u32 = 64;
 /// Largest depth of a directory. If records say that a directory is deeper, they contradict each other.
 pub(crate) const MAX_DEPTH: u32 = 100_000;
+
+/// The changes of an operation that no path shows. They leave no mark for a watched snapshot (R129).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Unseen {
+    #[default]
+    Nothing,
+    /// The operation removes something in remains.
+    Remains,
+    /// The operation removes the remains themselves. The root only counts that, and so needs no version.
+    RemainsAndRoot,
+}
 
 /// View of one operation. The operation stages its changes here, and changes nothing else.
 pub(crate) struct View<'a> {
@@ -73,6 +82,14 @@ pub(crate) struct View<'a> {
     pub unseen: Unseen,
     /// The program that deletes a name, if a trash keeps that (R116).
     pub remover: Option<pando_proto::mds::Remover>,
+    /// The last time at which a directory on the resolved part of the path was placed (R163).
+    pub path_time: i64,
+    /// The path leads into `.snapshots` of the root. This is the rest of it.
+    pub snapshot_path: Option<Bytes>,
+    /// See [`Done::written_file`](crate::api::Done::written_file).
+    pub written_file: Option<Ino>,
+    /// The purpose of the staged change.
+    pub purpose: Purpose,
     /// Staged files with several names, all of which were in this subtree (R104).
     confined_files: SmallVec<Ino, 1>,
     /// Staged changes of memory.
@@ -86,7 +103,6 @@ pub(crate) struct View<'a> {
 impl<'a> View<'a> {
     pub fn new(ns: &'a mut Namespace, ctx: &'a Context) -> Self {
         ns.dirs_read.clear();
-        ns.last_run = LastRun::default();
         Self {
             ns,
             ctx,
@@ -104,6 +120,10 @@ impl<'a> View<'a> {
             sees_old_entries: false,
             unseen: Unseen::Nothing,
             remover: None,
+            path_time: 0,
+            snapshot_path: None,
+            written_file: None,
+            purpose: Purpose::Ordinary,
             confined_files: SmallVec::new(),
             delta: CacheDelta::default(),
             records: Vec::new(),

@@ -1,6 +1,6 @@
 //! The conditions of a put or a removal (R148).
 
-use pando_proto::mds::{Attr, Condition, Digest};
+use pando_proto::mds::Condition;
 use pando_proto::{Errno, Error, Ino};
 
 use crate::operation::interrupt::{Interrupt, OpResult};

@@ -1,13 +1,14 @@
-//! Creation of an inode, for open, write_file, mkdir, mknod and symlink.
+//! Creation of an inode, for open, write_file, mkdir, mknod, symlink and puts.
 
 use std::sync::Arc;
 
-use pando_proto::mds::{DataHome, FileKind};
+use pando_proto::mds::{DataHome, FileKind, Target};
 use pando_proto::{Errno, Ino, ShardId};
 
+use crate::features::hooks::check_living;
 use crate::operation::interrupt::OpResult;
 use crate::operation::permission::{Credentials, EXECUTE, WRITE};
-use crate::operation::resolve::Entry;
+use crate::operation::resolve::{Entry, entry};
 use crate::operation::view::View;
 use crate::store::inode::{Dentry, Inode, MODE_BITS, S_ISGID, touch_content};
 
@@ -22,6 +23,23 @@ pub(crate) struct NewMode {
     pub umask: u32,
 }
 
+/// Returns the entry for a name that has to be free. Only that of a directory may end with a slash.
+pub(super) fn free_entry(
+    view: &mut View<'_>,
+    who: Credentials<'_>,
+    target: Option<&Target>,
+    is_for_dir: bool,
+) -> OpResult<Entry> {
+    let entry = entry(view, who, target, |_| Errno::EEXIST)?;
+    if entry.found.is_some() {
+        return Err(Errno::EEXIST.into());
+    }
+    if entry.slash && !is_for_dir {
+        return Err(Errno::ENOENT.into());
+    }
+    Ok(entry)
+}
+
 /// Stages the name and the change of its directory. Returns the new inode, which the caller stages.
 pub(crate) fn create_inode(
     view: &mut View<'_>,
@@ -32,7 +50,7 @@ pub(crate) fn create_inode(
 ) -> OpResult<(Ino, Inode)> {
     let dir = &entry.dir_inode;
     check_directory(who, dir)?;
-    view.check_living(entry.dir)?;
+    check_living(view, entry.dir)?;
     let is_dir = kind == FileKind::Directory;
     let shard = if is_dir { directory_shard(view, entry)? } else { view.ns.placement.avoid_crowded(entry.dir.shard()) };
     let ino = view.allocate_ino(entry.dir, shard)?;

@@ -1,21 +1,19 @@
 //! Inline limit of a directory: the operation that returns the limit in force, and the extended attribute
 //! `pando.inline_limit`, which is the limit that was set on the directory itself.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use pando_proto::mds::{GetInlineLimitRequest, GetInlineLimitResponse};
-use pando_proto::{AUTOMATIC_INLINE_LIMIT, Errno, Ino, MAX_INLINE_BYTES};
+use pando_proto::mds::{GetInlineLimitRequest, GetInlineLimitResponse, Xattr};
+use pando_proto::{AUTOMATIC_INLINE_LIMIT, Errno, INLINE_LIMIT_XATTR, MAX_INLINE_BYTES, PORTABLE_INLINE_LIMIT_XATTR};
 
 use crate::inline::limits::own_limit;
 use crate::operation::interrupt::{OpResult, invalid};
 use crate::operation::permission::Credentials;
 use crate::operation::resolve::find_dir;
 use crate::operation::view::View;
-use crate::store::inode::{Inode, is_dir, touch_settings};
+use crate::store::inode::{Inode, is_dir};
 
 /// Name of the extended attribute. Its value is a number of bytes, in decimal digits, or [`AUTO`].
-pub(crate) const XATTR: &[u8] = b"pando.inline_limit";
+pub(crate) const XATTR: &[u8] = INLINE_LIMIT_XATTR.as_bytes();
 
 /// Value of the attribute that lets the rank choose the limit.
 const AUTO: &str = "auto";
@@ -37,24 +35,29 @@ pub(crate) fn xattr(inode: &Inode) -> Option<Bytes> {
     })
 }
 
+/// Returns true if an extended attribute of this name is the limit. Ranks before 0.7 have stored the portable name like any
+/// other, and such a value stays a plain attribute.
+pub(super) fn is_xattr(inode: &Inode, name: &[u8]) -> bool {
+    let is_portable = name == PORTABLE_INLINE_LIMIT_XATTR.as_bytes() && is_dir(inode);
+    name == XATTR || is_portable && !inode.xattrs.iter().any(|xattr| xattr.name == name)
+}
+
+/// Returns the limit of a directory under its portable name.
+pub(super) fn portable_xattr(inode: &Inode) -> Option<Xattr> {
+    let value = xattr(inode)?;
+    let name = Bytes::from_static(PORTABLE_INLINE_LIMIT_XATTR.as_bytes());
+    is_xattr(inode, &name).then_some(Xattr { name, value })
+}
+
 /// Sets or removes (`None`) the limit of a directory. It applies to files that are written later.
-pub(super) fn set(
-    view: &mut View<'_>,
-    who: Credentials<'_>,
-    ino: Ino,
-    inode: &Inode,
-    value: Option<&[u8]>,
-) -> OpResult<()> {
+pub(super) fn set(who: Credentials<'_>, inode: &mut Inode, value: Option<&[u8]>) -> OpResult<()> {
     if !is_dir(inode) {
         return Err(invalid("an inline limit belongs to a directory, and this is none: set it on the directory"));
     }
     if !who.owns(inode) {
         return Err(Errno::EPERM.into());
     }
-    let mut changed = inode.clone();
-    changed.inline_limit_plus_one = value.map(parse).transpose()?.map_or(0, |bytes| bytes + 1);
-    touch_settings(&mut changed, view.now());
-    view.put_inode(ino, Arc::new(changed));
+    inode.inline_limit_plus_one = value.map(parse).transpose()?.map_or(0, |bytes| bytes + 1);
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use pando_proto::mds::{LinkRequest, LinkResponse};
 use pando_proto::{Errno, Ino};
 
+use crate::features::hooks::check_living;
 use crate::files::data::check_writable;
 use crate::files::handles::HandleChange;
 use crate::operation::interrupt::OpResult;
@@ -50,7 +51,7 @@ pub(super) fn add_name(
     if entry.slash || entry.dir_inode.dead || inode.nlink == 0 && !may_get_first_name(view, who, ino, inode) {
         return Err(Errno::ENOENT.into());
     }
-    view.check_living(entry.dir)?;
+    check_living(view, entry.dir)?;
     who.check(&entry.dir_inode, WRITE | EXECUTE)?;
     if is_dir(inode) {
         return Err(Errno::EPERM.into());

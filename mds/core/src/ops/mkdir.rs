@@ -2,24 +2,19 @@
 
 use std::sync::Arc;
 
-use pando_proto::Errno;
 use pando_proto::mds::{DataHome, FileKind, MkdirRequest, MkdirResponse};
 
-use super::create::{NewMode, create_inode};
+use super::create::{NewMode, create_inode, free_entry};
 use crate::Namespace;
 use crate::api::{Change, Context};
 use crate::operation::interrupt::OpResult;
 use crate::operation::permission::Credentials;
-use crate::operation::resolve::entry;
 use crate::operation::view::View;
 use crate::store::inode::{Inode, S_ISGID, S_ISUID, attr};
 
 pub(crate) fn run(view: &mut View<'_>, request: &MkdirRequest) -> OpResult<MkdirResponse> {
     let who = Credentials::new(request.caller.as_ref());
-    let entry = entry(view, who, request.target.as_ref(), |_| Errno::EEXIST)?;
-    if entry.found.is_some() {
-        return Err(Errno::EEXIST.into());
-    }
+    let entry = free_entry(view, who, request.target.as_ref(), true)?;
     // As in Linux, the setuid bit is dropped, and setgid is inherited from the parent only.
     let mode = NewMode { mode: request.mode & !(S_ISUID | S_ISGID), umask: request.umask };
     let (ino, inode) = create_inode(view, who, &entry, FileKind::Directory, mode)?;

@@ -1,21 +1,18 @@
 //! File operations, one file for each. Each file has a function `run(view, request) -> reply`.
 
 mod access;
-mod clone_state;
-pub(crate) mod clone_tree;
 mod close;
 mod condition;
 pub(crate) mod create;
-mod expiry;
 pub(crate) mod flag;
 pub(crate) mod inline_limit;
-mod lend;
 pub(crate) mod link;
 mod lock;
 mod mkdir;
 mod mknod;
 mod open;
 mod parents;
+mod put_copy;
 mod put_file;
 mod read;
 mod read_file;
@@ -27,13 +24,10 @@ mod rename;
 mod rmdir;
 pub(crate) mod set_attr;
 mod size;
-mod snapshots;
 mod stat;
 mod statfs;
 mod symlink;
-mod trash;
 mod unlink;
-pub(crate) mod usage;
 mod write;
 pub(crate) mod write_file;
 pub(crate) mod xattr;
@@ -44,7 +38,8 @@ use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{Operation, OperationResult, Target};
 
 use crate::Namespace;
-use crate::api::{Context, Outcome};
+use crate::api::{Context, Outcome, Task};
+use crate::features::hooks::{clone_state, clone_tree, expiry, keep_for_writer, lend, snapshots, trash, usage};
 use crate::operation::interrupt::{OpResult, invalid};
 use crate::operation::resolve::Tree;
 use crate::operation::view::View;
@@ -55,6 +50,8 @@ impl Namespace {
         let outcome = run(&mut View::new(self, ctx), op);
         if let Outcome::Done(done) = &outcome {
             self.count_file(op.op.as_ref(), done);
+        }
+        if matches!(outcome, Outcome::Done(_) | Outcome::Continue(..)) {
             self.heat.count(&self.cache, self.config.root);
         }
         outcome
@@ -94,18 +91,18 @@ fn run(view: &mut View<'_>, operation: &Operation) -> Outcome {
         Some(Op::RemoveXattr(r)) => (xattr::remove(v, r).map(Reply::RemoveXattr), path(&r.target)),
         Some(Op::Statfs(r)) => (statfs::run(v, r).map(Reply::Statfs), None),
         Some(Op::GetInlineLimit(r)) => (inline_limit::get(v, r).map(Reply::GetInlineLimit), path(&r.target)),
-        Some(Op::GetUsage(r)) => (usage::run(v, r).map(Reply::GetUsage), path(&r.target)),
-        Some(Op::GetExpiry(r)) => (expiry::get(v, r).map(Reply::GetExpiry), path(&r.target)),
-        Some(Op::SetExpiry(r)) => (expiry::set(v, r).map(Reply::SetExpiry), path(&r.target)),
-        Some(Op::ReadTrash(r)) => (trash::run(v, r).map(Reply::ReadTrash), path(&r.target)),
+        Some(Op::GetUsage(r)) => (usage::run(v, r).and_then(continue_with), path(&r.target)),
+        Some(Op::GetExpiry(r)) => (expiry::get(v, r).and_then(continue_with), path(&r.target)),
+        Some(Op::SetExpiry(r)) => (expiry::set(v, r).and_then(continue_with), path(&r.target)),
+        Some(Op::ReadTrash(r)) => (trash::run(v, r).and_then(continue_with), path(&r.target)),
         Some(Op::ListSnapshots(r)) => (snapshots::list(v, r).map(Reply::ListSnapshots), path(&r.target)),
-        Some(Op::ChangeSnapshot(r)) => (snapshots::change(v, r).map(Reply::ChangeSnapshot), path(&r.target)),
+        Some(Op::ChangeSnapshot(r)) => (snapshots::change(v, r).and_then(continue_with), path(&r.target)),
         Some(Op::CloneTree(r)) => (clone_tree::run(v, r).map(Reply::CloneTree), path(&r.target)),
         Some(Op::ChangeClone(r)) => (clone_state::change(v, r).map(Reply::ChangeClone), path(&r.target)),
-        Some(Op::ListClones(r)) => (clone_state::list(v, r).map(Reply::ListClones), path(&r.target)),
-        Some(Op::ListChanges(r)) => (snapshots::list_changes(v, r).map(Reply::ListChanges), path(&r.target)),
-        Some(Op::ListTree(r)) => (snapshots::list_tree(v, r).map(Reply::ListTree), path(&r.target)),
-        Some(Op::SummarizeTree(r)) => (snapshots::summarize(v, r).map(Reply::SummarizeTree), path(&r.target)),
+        Some(Op::ListClones(r)) => (clone_state::list(v, r).and_then(continue_with), path(&r.target)),
+        Some(Op::ListChanges(r)) => (snapshots::enter(v, r.caller.as_ref(), r.target.as_ref()), path(&r.target)),
+        Some(Op::ListTree(r)) => (snapshots::enter(v, r.caller.as_ref(), r.target.as_ref()), path(&r.target)),
+        Some(Op::SummarizeTree(r)) => (snapshots::enter(v, r.caller.as_ref(), r.target.as_ref()), path(&r.target)),
         Some(Op::Lend(r)) => (lend::lend(v, r).map(Reply::Lend), path(&r.target)),
         Some(Op::Borrow(r)) => (lend::borrow(v, r).map(Reply::Borrow), path(&r.target)),
         Some(Op::Unshare(r)) => (clone_tree::unshare(v, r).map(Reply::Unshare), path(&r.target)),
@@ -113,11 +110,12 @@ fn run(view: &mut View<'_>, operation: &Operation) -> Outcome {
         Some(Op::Reclaim(r)) => (reclaim::run(v, r).map(Reply::Reclaim), None),
     };
     let step = step.and_then(|reply| {
-        crate::features::snapshots::keep_for_writer(view, operation, &reply)?;
+        keep_for_writer(view, operation, &reply)?;
         crate::files::object_writers::mark_written_file(view, operation.op.as_ref())?;
         view.locate_linked()?;
         Ok(OperationResult { result: Some(reply) })
     });
+    let step = step.map_err(|stop| snapshots::continue_read(view, operation, stop));
     view.finish(step, path.unwrap_or(&Bytes::new()))
 }
 
@@ -133,6 +131,10 @@ pub(crate) fn read(tree: &mut impl Tree, op: &Op) -> Option<OpResult<Reply>> {
         Op::ListXattr(r) => xattr::list(tree, r).map(Reply::ListXattr),
         _ => return None,
     })
+}
+
+fn continue_with(task: Task) -> OpResult<Reply> {
+    Err(task.into())
 }
 
 fn path(target: &Option<Target>) -> Option<&Bytes> {

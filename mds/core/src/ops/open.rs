@@ -8,7 +8,7 @@ use pando_proto::{ClientId, Errno, Ino};
 
 use super::create::{NewMode, create_inode, create_unnamed};
 use super::flag;
-use crate::features::repair::lost_parts::check_whole;
+use crate::features::hooks::check_living_file;
 use crate::files::data::{
     check_not_running, check_readable, check_unguarded, check_writable, clear_privileges, grant, set_size, use_objects,
 };
@@ -18,7 +18,9 @@ use crate::operation::interrupt::{Interrupt, OpResult, invalid};
 use crate::operation::permission::{Credentials, READ, WRITE};
 use crate::operation::resolve::{Entry, Resolved, find_dir, local_inode, walk, walk_to_create};
 use crate::operation::view::View;
-use crate::store::inode::{Inode, attr, in_objects, is_dir, is_file, is_symlink, placement, touch, touch_content};
+use crate::store::inode::{
+    Inode, attr, check_whole, in_objects, is_dir, is_file, is_symlink, placement, touch, touch_content,
+};
 
 /// All handles together may take this part of the budget (I8).
 const HANDLE_SHARE: u64 = 4;
@@ -153,7 +155,7 @@ fn open_existing(
             check_unguarded(view, who, &inode)?;
         }
         check_not_running(view, ino)?;
-        view.check_living_file(&inode)?;
+        check_living_file(view, &inode)?;
     }
     // R115: a mount empties a file only after its open. Until then, each read and write of the handle fails.
     if write == 0 {

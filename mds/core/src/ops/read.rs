@@ -4,11 +4,10 @@ use pando_proto::Errno;
 use pando_proto::mds::{ReadRequest, ReadResponse};
 
 use super::flag;
-use crate::features::repair::lost_parts::check_whole;
 use crate::files::data::check_readable;
 use crate::operation::interrupt::OpResult;
 use crate::operation::view::View;
-use crate::store::inode::{attr, in_objects, is_dir, placement};
+use crate::store::inode::{attr, check_whole, in_objects, is_dir, placement};
 
 pub(crate) fn run(view: &mut View<'_>, request: &ReadRequest) -> OpResult<ReadResponse> {
     let handle = view.handle(request.handle, request.ino)?;

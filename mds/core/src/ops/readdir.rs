@@ -5,9 +5,8 @@ use pando_proto::mds::{DirEntry, EntryDetails, ReaddirRequest, ReaddirResponse};
 
 use super::{flag, xattr};
 use crate::cache::names::Page;
-use crate::features::clones::is_temporary_clone;
-use crate::features::excerpt::collect_all;
-use crate::operation::interrupt::{Interrupt, OpResult, invalid};
+use crate::features::hooks::is_temporary_clone;
+use crate::operation::interrupt::{Interrupt, OpResult, collect_all, invalid};
 use crate::operation::permission::{Credentials, EXECUTE, READ};
 use crate::operation::resolve::{Tree, find_dir};
 use crate::operation::view::View;
@@ -130,14 +129,15 @@ fn entry_with_attr(
         None
     };
     let content = if request.want_content_ids && who.may(&inode, READ) { content_id(dentry.ino, &inode) } else { None };
+    let attr = tree.attr(dentry.ino, &inode);
     let details = (request.want_details && who.may(&inode, READ)).then(|| {
-        let xattrs = inode.xattrs.iter().filter(|it| xattr::is_visible(who, &it.name)).cloned().collect();
+        let xattrs = xattr::listed(who, Ino(attr.ino), &inode).collect();
         let details = EntryDetails { xattrs, link_target: inode.link_target.clone() };
         *room = room.saturating_sub(details.encoded_len());
         Box::new(details)
     });
     Ok(DirEntry {
-        attr: Some(tree.attr(dentry.ino, &inode)),
+        attr: Some(attr),
         placement: tree.placement(who, dentry.ino, &inode),
         body,
         content,

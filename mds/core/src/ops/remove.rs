@@ -8,13 +8,12 @@ use pando_proto::generation::vintage_of;
 use pando_proto::mds::FileKind;
 use pando_proto::{Errno, Ino};
 
-use crate::features::clones::replacement::{Unseen, is_remains};
-use crate::features::trash::{extend_retention, keep_name, retention, save_inode};
+use crate::features::hooks::{extend_retention, keep_name, retention, save_inode};
 use crate::files::data::purge_all;
 use crate::files::handles::HandleChange;
 use crate::operation::interrupt::OpResult;
-use crate::operation::view::View;
-use crate::store::inode::{Inode, in_objects, is_dir, is_file, is_primary, touch, touch_content};
+use crate::operation::view::{Unseen, View};
+use crate::store::inode::{Inode, in_objects, is_dir, is_file, is_primary, is_remains, touch, touch_content};
 use crate::store::records::Key;
 use crate::subtree::cross_subtree::plan::move_to_other_link;
 

@@ -5,20 +5,22 @@ use std::sync::Arc;
 use pando_proto::mds::{FileKind, RenameMode, RenameRequest, RenameResponse, Target};
 use pando_proto::{Errno, Ino};
 
-use crate::features::clones::replacement::is_remains;
+use crate::features::hooks::{admit_clearing, check_living};
 use crate::files::data::check_unblocked;
 use crate::operation::interrupt::{Interrupt, OpResult, corrupt, invalid};
 use crate::operation::permission::{Credentials, EXECUTE, WRITE};
 use crate::operation::resolve::{Entry, Pair, Resolved, resolve_pair, walk_to_name};
 use crate::operation::view::{MAX_DEPTH, View};
-use crate::store::inode::{Dentry, Inode, is_dir, is_primary, raise_version, set_name, touch, touch_content};
+use crate::store::inode::{
+    Dentry, Inode, is_dir, is_primary, is_remains, raise_version, set_name, touch, touch_content,
+};
 use crate::subtree::cross_subtree::check;
 use crate::subtree::cross_subtree::plan::{self, DentryTarget, MovedName, dentry_target, load_target};
 
 pub(crate) fn run(view: &mut View<'_>, request: &RenameRequest) -> OpResult<RenameResponse> {
     let mode = RenameMode::try_from(request.mode).map_err(|_| invalid("mode is a RenameMode"))?;
     let who = Credentials::new(request.caller.as_ref());
-    view.admit_clearing(request)?;
+    admit_clearing(view, request)?;
     let targets = [request.from.as_ref(), request.to.as_ref()];
     let find_from = |view: &mut View<'_>| find_name(view, who, targets, 0, mode);
     let find_to = |view: &mut View<'_>| find_name(view, who, targets, 1, mode);
@@ -27,7 +29,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &RenameRequest) -> OpResult<Rena
         Pair::SecondRemote(from, crossing) => {
             check_length(&from, None)?;
             if mode == RenameMode::Exchange {
-                view.check_living(from.dir)?;
+                check_living(view, from.dir)?;
             }
             return plan::rename(view, request, mode, &from, &crossing);
         }
@@ -44,9 +46,9 @@ pub(crate) fn run(view: &mut View<'_>, request: &RenameRequest) -> OpResult<Rena
     if to.dir_inode.dead {
         return Err(Errno::ENOENT.into());
     }
-    view.check_living(to.dir)?;
+    check_living(view, to.dir)?;
     if mode == RenameMode::Exchange {
-        view.check_living(from.dir)?;
+        check_living(view, from.dir)?;
     }
     let slash = |entry: &Entry, dentry: Dentry| entry.slash && dentry.kind != FileKind::Directory;
     let target = if mode == RenameMode::Exchange { to.found.ok_or(Errno::ENOENT)? } else { source };

@@ -5,16 +5,14 @@ use std::sync::Arc;
 use pando_proto::Errno;
 use pando_proto::mds::{FileKind, RmdirRequest, RmdirResponse};
 
-use super::clone_tree::{await_open_files, may_discard};
 use super::remove::{check_within, drop_directory, drop_name};
 use super::{condition, parents};
-use crate::features::clones::replacement::{is_remains, remove_remains};
-use crate::features::trash::note_remover;
+use crate::features::hooks::{await_open_files, may_discard, note_remover, remove_remains};
 use crate::operation::interrupt::{Interrupt, OpResult};
 use crate::operation::permission::Credentials;
 use crate::operation::resolve::{End, entry, find};
 use crate::operation::view::View;
-use crate::store::inode::{Inode, attr};
+use crate::store::inode::{Inode, attr, is_remains};
 use crate::subtree::cross_subtree::plan::load_target;
 
 pub(crate) fn run(view: &mut View<'_>, request: &RmdirRequest) -> OpResult<RmdirResponse> {

@@ -6,7 +6,6 @@ use pando_proto::Errno;
 use pando_proto::mds::{WriteRequest, WriteResponse};
 
 use super::flag;
-use crate::features::repair::lost_parts::check_whole;
 use crate::files::data::{
     check_not_running, check_writable, clear_privileges, grant, need_spill, overwrite_range, prepare_for_write_token,
     stays_inline, use_objects,
@@ -14,7 +13,7 @@ use crate::files::data::{
 use crate::files::handles::{Handle, HandleChange};
 use crate::operation::interrupt::{Interrupt, OpResult};
 use crate::operation::view::View;
-use crate::store::inode::{Inode, attr, in_objects, placement, touch, touch_content};
+use crate::store::inode::{Inode, attr, check_whole, in_objects, placement, touch, touch_content};
 
 pub(crate) fn run(view: &mut View<'_>, request: &WriteRequest) -> OpResult<WriteResponse> {
     let handle = super::size::writable_handle(view, request.handle, request.ino)?;

@@ -10,6 +10,7 @@ use pando_proto::{Errno, Error, Ino, MAX_INLINE_BYTES, Reason};
 
 use super::create::{NewMode, create_inode};
 use super::flag;
+use crate::features::hooks::check_living_file;
 use crate::files::data::{
     check_not_running, check_unguarded, check_writable, clear_privileges, overwrite_range, stays_inline,
 };
@@ -83,7 +84,7 @@ fn overwrite(
     who.check(inode, WRITE)?;
     check_unguarded(view, who, inode)?;
     check_not_running(view, ino)?;
-    view.check_living_file(inode)?;
+    check_living_file(view, inode)?;
     if in_objects(inode) {
         return Err(too_large());
     }

@@ -2,6 +2,7 @@
 //! `security.` attributes, and only root may change them. The two `system.posix_acl_` attributes are the ACLs.
 //! `pando.inline_limit` is the inline limit of a directory. Like the virtual attributes of CephFS, it is not listed, so
 //! that tools which copy all attributes do not copy it. The same holds for `pando.lost_bytes` (R115).
+//! Backups and mirrors have to keep the limit, so a snapshot lists it, under its second name `user.pando.inline_limit`.
 
 use std::sync::Arc;
 
@@ -10,19 +11,18 @@ use pando_proto::mds::{
     GetXattrRequest, GetXattrResponse, ListXattrRequest, ListXattrResponse, RemoveXattrRequest, RemoveXattrResponse,
     SetXattrRequest, SetXattrResponse, Xattr, XattrMode,
 };
-use pando_proto::{Errno, Error, Ino};
+use pando_proto::{Errno, Error, Ino, MAX_PUT_XATTRS};
 
 use super::inline_limit;
-use crate::features::repair::{LOST_BYTES_XATTR, lost_bytes, lost_parts};
+use crate::features::hooks::{LOST_BYTES_XATTR, lost_parts};
 use crate::operation::acl::{self, is_acl};
 use crate::operation::interrupt::{OpResult, invalid};
 use crate::operation::permission::{Credentials, READ, WRITE};
 use crate::operation::resolve::{Tree, find};
 use crate::operation::view::View;
-use crate::store::inode::{Inode, S_ISVTX, is_dir, is_file, touch_settings};
+use crate::store::inode::{Inode, S_ISVTX, is_dir, is_file, lost_bytes, touch_settings};
 
 const MAX_NAME: usize = 255;
-const MAX_IN_PUT: usize = 64;
 
 fn is_trusted(name: &[u8]) -> bool {
     name.starts_with(b"trusted.")
@@ -70,7 +70,7 @@ fn check(who: Credentials<'_>, inode: &Inode, name: &[u8], mask: u32) -> OpResul
 pub(crate) fn get(tree: &mut impl Tree, request: &GetXattrRequest) -> OpResult<GetXattrResponse> {
     let who = Credentials::new(request.caller.as_ref());
     let (_, inode) = find(tree, who, request.target.as_ref(), request.follow)?;
-    if request.name == inline_limit::XATTR {
+    if inline_limit::is_xattr(&inode, &request.name) {
         return Ok(GetXattrResponse { value: inline_limit::xattr(&inode).ok_or(Errno::ENODATA)? });
     }
     if request.name == LOST_BYTES_XATTR {
@@ -94,26 +94,51 @@ fn check_mode(mode: i32, exists: bool) -> OpResult<()> {
 pub(crate) fn set(view: &mut View<'_>, request: &SetXattrRequest) -> OpResult<SetXattrResponse> {
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = find(view, who, request.target.as_ref(), request.follow)?;
-    if request.name == inline_limit::XATTR {
-        check_mode(request.mode, inline_limit::xattr(&inode).is_some())?;
-        inline_limit::set(view, who, ino, &inode, Some(&request.value))?;
-        return Ok(SetXattrResponse {});
+    let mut changed = (*inode).clone();
+    change(view, who, &mut changed, &request.name, &request.value, request.mode)?;
+    stage(view, (ino, &inode), changed, &request.name).map(|()| SetXattrResponse {})
+}
+
+/// Sets an attribute of any kind, if the caller may. `mode` is an [`XattrMode`].
+pub(super) fn change(
+    view: &View<'_>,
+    who: Credentials<'_>,
+    inode: &mut Inode,
+    name: &[u8],
+    value: &[u8],
+    mode: i32,
+) -> OpResult<()> {
+    if inline_limit::is_xattr(inode, name) {
+        check_mode(mode, inline_limit::xattr(inode).is_some())?;
+        return inline_limit::set(who, inode, Some(value));
     }
-    if is_acl(&request.name) {
+    if is_acl(name) {
         if view.ctx.refuses_acls {
             let text = "ACLs are off in this cluster: ask an administrator for `pando setting set acl on`";
             return Err(Error::explained(Errno::EOPNOTSUPP, text.to_owned()).into());
         }
-        return set_acl(view, who, (ino, &inode), &request.name, &request.value).map(|()| SetXattrResponse {});
+        // As in Linux, it does not matter whether there was an ACL.
+        acl::set(inode, who, name, value)?;
+    } else {
+        check(who, inode, name, WRITE)?;
+        check_mode(mode, inode.xattrs.iter().any(|xattr| xattr.name == name))?;
+        store(inode, name, value);
     }
-    check(who, &inode, &request.name, WRITE)?;
-    check_mode(request.mode, inode.xattrs.iter().any(|xattr| xattr.name == request.name))?;
-    let mut changed = (*inode).clone();
-    store(&mut changed, &request.name, &request.value);
-    check_size(view, &changed)?;
+    check_size(view, inode)
+}
+
+/// Stages an inode whose attribute `name` was set or removed.
+fn stage(view: &mut View<'_>, (ino, inode): (Ino, &Inode), mut changed: Inode, name: &[u8]) -> OpResult<()> {
+    if is_acl(name) && changed == *inode {
+        return Ok(());
+    }
+    // R16: a client with a route to a subtree below would not meet the new permissions.
+    if name == pando_proto::acl::ACCESS_XATTR {
+        view.raise_routes(&[(ino, inode)])?;
+    }
     touch_settings(&mut changed, view.now());
     view.put_inode(ino, Arc::new(changed));
-    Ok(SetXattrResponse {})
+    Ok(())
 }
 
 fn store(inode: &mut Inode, name: &[u8], value: &[u8]) {
@@ -132,11 +157,7 @@ pub(super) fn check_user_change(who: Credentials<'_>, inode: &Inode) -> OpResult
 /// Sets the attributes that come with a put.
 pub(super) fn store_all(view: &View<'_>, inode: &mut Inode, xattrs: &[Xattr]) -> OpResult<()> {
     for Xattr { name, value } in xattrs {
-        if xattrs.len() > MAX_IN_PUT
-            || !name.starts_with(b"user.")
-            || name == inline_limit::XATTR
-            || name == LOST_BYTES_XATTR
-        {
+        if xattrs.len() > MAX_PUT_XATTRS || !name.starts_with(b"user.") || inline_limit::is_xattr(inode, name) {
             return Err(invalid("a put takes up to 64 plain extended attributes, whose names begin with `user.`"));
         }
         check(Credentials::new(None), inode, name, WRITE)?;
@@ -150,55 +171,36 @@ fn check_size(view: &View<'_>, inode: &Inode) -> OpResult<()> {
     if bytes > view.ns.config.max_xattr_bytes { Err(Errno::ENOSPC.into()) } else { Ok(()) }
 }
 
-/// Sets an ACL, or removes it with an empty value. As in Linux, it does not matter whether there was one.
-fn set_acl(
-    view: &mut View<'_>,
-    who: Credentials<'_>,
-    (ino, inode): (Ino, &Inode),
-    name: &[u8],
-    value: &[u8],
-) -> OpResult<()> {
-    let mut changed = inode.clone();
-    acl::set(&mut changed, who, name, value)?;
-    if changed == *inode {
-        return Ok(());
-    }
-    check_size(view, &changed)?;
-    // R16: a client with a route to a subtree below would not meet the new permissions.
-    if name == pando_proto::acl::ACCESS_XATTR {
-        view.raise_routes(&[(ino, inode)])?;
-    }
-    touch_settings(&mut changed, view.now());
-    view.put_inode(ino, Arc::new(changed));
-    Ok(())
+/// Returns the attributes that a listing shows to the caller. `shown` is the number of the inode in that listing.
+pub(super) fn listed(who: Credentials<'_>, shown: Ino, inode: &Inode) -> impl Iterator<Item = Xattr> {
+    let limit = if shown.is_in_snapshot() { inline_limit::portable_xattr(inode) } else { None };
+    inode.xattrs.iter().filter(move |xattr| is_visible(who, &xattr.name)).cloned().chain(limit)
 }
 
 pub(crate) fn list(tree: &mut impl Tree, request: &ListXattrRequest) -> OpResult<ListXattrResponse> {
     let who = Credentials::new(request.caller.as_ref());
-    let (_, inode) = find(tree, who, request.target.as_ref(), request.follow)?;
-    let visible = inode.xattrs.iter().filter(|xattr| is_visible(who, &xattr.name));
-    Ok(ListXattrResponse { names: visible.map(|xattr| xattr.name.clone()).collect() })
+    let (ino, inode) = find(tree, who, request.target.as_ref(), request.follow)?;
+    let shown = Ino(tree.attr(ino, &inode).ino);
+    Ok(ListXattrResponse { names: listed(who, shown, &inode).map(|xattr| xattr.name).collect() })
 }
 
 pub(crate) fn remove(view: &mut View<'_>, request: &RemoveXattrRequest) -> OpResult<RemoveXattrResponse> {
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = find(view, who, request.target.as_ref(), request.follow)?;
-    if request.name == inline_limit::XATTR {
-        inline_limit::xattr(&inode).ok_or(Errno::ENODATA)?;
-        inline_limit::set(view, who, ino, &inode, None)?;
-        return Ok(RemoveXattrResponse {});
-    }
-    if request.name == LOST_BYTES_XATTR {
+    let name = &request.name[..];
+    if name == LOST_BYTES_XATTR {
         return lost_parts::accept(view, who, ino, &inode).map(|()| RemoveXattrResponse {});
     }
-    if is_acl(&request.name) {
-        return set_acl(view, who, (ino, &inode), &request.name, b"").map(|()| RemoveXattrResponse {});
-    }
-    check(who, &inode, &request.name, WRITE)?;
-    let at = inode.xattrs.iter().position(|xattr| xattr.name == request.name).ok_or(Errno::ENODATA)?;
     let mut changed = (*inode).clone();
-    changed.xattrs.remove(at);
-    touch_settings(&mut changed, view.now());
-    view.put_inode(ino, Arc::new(changed));
-    Ok(RemoveXattrResponse {})
+    if inline_limit::is_xattr(&inode, name) {
+        inline_limit::xattr(&inode).ok_or(Errno::ENODATA)?;
+        inline_limit::set(who, &mut changed, None)?;
+    } else if is_acl(name) {
+        acl::set(&mut changed, who, name, b"")?;
+    } else {
+        check(who, &inode, name, WRITE)?;
+        let at = inode.xattrs.iter().position(|xattr| xattr.name == name).ok_or(Errno::ENODATA)?;
+        changed.xattrs.remove(at);
+    }
+    stage(view, (ino, &inode), changed, name).map(|()| RemoveXattrResponse {})
 }

@@ -9,7 +9,6 @@ use pando_proto::mds::{
 use pando_proto::{Error, Ino, MAX_NAME_BYTES, MAX_PATH_BYTES, Reason};
 use prost::Message;
 
-use crate::features::repair::lost_bytes;
 use crate::operation::acl;
 use crate::operation::interrupt::corrupt;
 use crate::store::records::FORMAT;
@@ -34,7 +33,7 @@ impl Dentry {
 
     /// Returns true for a name that comes from an index (R127).
     pub fn is_derived(self) -> bool {
-        self.stamp == crate::features::snapshots::DERIVED_STAMP
+        self.stamp == DERIVED_STAMP
     }
 }
 
@@ -42,6 +41,10 @@ pub(crate) const S_ISUID: u32 = 0o4000;
 pub(crate) const S_ISGID: u32 = 0o2000;
 pub(crate) const S_ISVTX: u32 = 0o1000;
 pub(crate) const MODE_BITS: u32 = 0o7777;
+/// The stamp of a derived inode or name. No snapshot is above it, so such a record is never due (R104).
+pub const DERIVED_STAMP: u32 = u32::MAX;
+/// The ctime of an inode may be so much too early. A longer lag leaves the true time in the inode (R165).
+pub(crate) const MAX_LAG_NANOS: i64 = 1_000_000_000;
 
 pub(crate) fn is_dir(inode: &Inode) -> bool {
     inode.kind == FileKind::Directory as i32
@@ -82,7 +85,42 @@ pub(crate) fn range_of(inode: &Inode) -> Option<pando_proto::mds::DerivedRange> 
 
 /// Returns true for an inode that comes from an index, and that the pool does not have (R127).
 pub(crate) fn is_derived(inode: &Inode) -> bool {
-    inode.stamp == crate::features::snapshots::DERIVED_STAMP
+    inode.stamp == DERIVED_STAMP
+}
+
+/// Returns true for an inode with several names. One of them may be in any subtree (R15).
+pub fn is_linked(inode: &Inode) -> bool {
+    inode.nlink > 1 && !is_dir(inode)
+}
+
+/// Returns the lost bytes of a file that is marked.
+pub fn lost_bytes(inode: &Inode) -> Option<u64> {
+    inode.lost_parts.as_deref().filter(|parts| !parts.is_accepted).map(|parts| parts.bytes)
+}
+
+/// Refuses the use of the content of a marked inode.
+pub(crate) fn check_whole(inode: &Inode) -> Result<(), Error> {
+    if lost_bytes(inode).is_some() { Err(Error::lost_parts()) } else { Ok(()) }
+}
+
+/// Returns the number that an inode has in all snapshots. An entry of a clone keeps the one from before its fill.
+pub(crate) fn lasting_ino(ino: Ino, inode: &Inode) -> Ino {
+    if inode.unfilled_ino == 0 { ino } else { Ino(inode.unfilled_ino) }
+}
+
+/// Returns true for a directory with the entries of a replaced tree, or with the draft of the next one.
+pub(crate) fn is_remains(inode: &Inode) -> bool {
+    inode.clone_state.as_ref().and_then(|state| state.end.as_ref()).is_some_and(|end| end.is_remains)
+}
+
+/// Returns the remains to which a directory still has to give its entries.
+pub(crate) fn awaited_remains(dir: &Inode) -> Option<Ino> {
+    dir.replaced.as_ref().filter(|replaced| replaced.next.is_some()).map(|replaced| Ino(replaced.last_remains))
+}
+
+/// Returns the bytes of a file that count for the limit of files without a name.
+pub(crate) fn unnamed_size(inode: &Inode) -> u64 {
+    if inode.dead { counted_size(inode) } else { 0 }
 }
 
 /// Returns the bytes of a file that a snapshot keeps, and that [`counted_size`] leaves out.
@@ -170,37 +208,54 @@ pub(crate) fn touch_content(inode: &mut Inode, now: i64) {
     end_kept_tag(inode);
 }
 
+/// Returns the attributes that clients see.
+#[rustfmt::skip]
 pub(crate) fn attr(ino: Ino, inode: &Inode) -> Attr {
+    let Inode {
+        kind, mode, uid, gid, nlink, size, atime, mtime, ctime, birth_time, version, entries, device, hole_bytes, parent,
+        inherited_ino, tag_version, tag_ino, received_at, is_guarded_link, ref digest, ref origin,
+        // Other answers have these: listings, extended attributes, locks and clones.
+        name: _, link_target: _, xattrs: _, inline_limit_plus_one: _, lost_parts: _, locks: _, clone_state: _, placed_at: _,
+        unfilled_ino: _, was_linked: _, link_salt: _, job_ctime: _,
+        // The placement has these.
+        home: _, pool: _, object_size: _, max_size: _, truncate_seq: _, generation: _, inline_version: _, object_history: _,
+        // Only ranks need these.
+        spill_generation: _, body_shard: _, body_vintage: _, is_being_written: _, dead: _, orphan_of: _, is_linkable: _,
+        stamp: _, owed_to: _, retention: _, other_retentions: _, replaced: _, first_after_promotion: _,
+    } = *inode;
     Attr {
+        kind, uid, gid, nlink, size, atime, mtime, ctime, birth_time, version, entries, device, hole_bytes, tag_version,
+        tag_ino, is_guarded_link,
         ino: ino.0,
-        kind: inode.kind,
         mode: acl::narrowed_mode(inode),
-        mode_with_acl: acl::has_acl(inode).then_some(inode.mode),
-        uid: inode.uid,
-        gid: inode.gid,
-        nlink: inode.nlink,
-        size: inode.size,
-        atime: inode.atime,
-        mtime: inode.mtime,
-        ctime: inode.ctime,
-        birth_time: inode.birth_time,
-        version: inode.version,
-        entries: inode.entries,
-        device: inode.device,
-        hole_bytes: inode.hole_bytes,
-        parent: if is_dir(inode) { inode.parent } else { 0 },
+        mode_with_acl: acl::has_acl(inode).then_some(mode),
+        parent: if is_dir(inode) { parent } else { 0 },
         is_unfilled: unfilled(inode).is_some_and(|origin| origin.after.is_empty()),
-        is_shared: inode.origin.is_some(),
+        is_shared: origin.is_some(),
         lasting_ino: 0,
         origin_id: 0,
-        digest: inode.digest.as_deref().copied(),
-        inherited_ino: if is_dir(inode) { 0 } else { inode.inherited_ino },
-        origin_snapshot: inode.origin.as_ref().map_or(0, |origin| origin.snapshot),
-        tag_version: inode.tag_version,
-        tag_ino: inode.tag_ino,
-        received_at: if inode.received_at > inode.ctime { inode.received_at } else { 0 },
-        is_guarded_link: inode.is_guarded_link,
+        digest: digest.as_deref().copied(),
+        inherited_ino: if is_dir(inode) { 0 } else { inherited_ino },
+        origin_snapshot: origin.as_ref().map_or(0, |origin| origin.snapshot),
+        received_at: if received_at > ctime { received_at } else { 0 },
     }
+}
+
+/// Returns a rule between the fields that an inode breaks. Debug builds check each change with it.
+pub(crate) fn broken_rule(inode: &Inode) -> Option<&'static str> {
+    let has_content = inode.max_size > 0 || inode.is_being_written || inode.tag_version > 0 || in_objects(inode);
+    let has_tree = inode.entries > 0 || inode.inline_limit_plus_one > 0 || inode.replaced.is_some();
+    let rules = [
+        (is_file(inode) || !has_content, "only a file has objects, writers and a kept tag"),
+        (is_dir(inode) || !has_tree, "only a directory has entries, an inline limit and remains"),
+        (is_symlink(inode) || inode.link_target.is_empty(), "only a symlink has a target"),
+        (inode.hole_bytes <= inode.size, "holes are a part of the size"),
+        (inode.object_size > 0 || !in_objects(inode), "objects have a size"),
+        (inode.tag_version > 0 || inode.tag_ino == 0, "the tag of another inode has a version"),
+        (inode.dead || !inode.is_linkable, "only an inode without a name waits for its first one"),
+        (inode.nlink == 0 || !inode.dead, "a dead inode has no links"),
+    ];
+    rules.into_iter().find(|(holds, _)| !holds).map(|(_, rule)| rule)
 }
 
 /// Placement of a file's data. `None` for inodes without data.

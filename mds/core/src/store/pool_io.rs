@@ -1,10 +1,12 @@
 //! Reads and writes of the metadata pool: plain data.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use pando_proto::Ino;
 use smallvec::SmallVec;
 
-use crate::features::snapshots::DerivedNames;
+use crate::store::inode::Inode;
 use crate::store::records::Key;
 
 /// Number of a batch of this subtree and epoch. A batch depends only on batches with lower numbers.
@@ -100,3 +102,21 @@ pub enum Fetched {
 /// Moment at which a fetch began (R8). The token goes back to the namespace by `install` or `abandon_fetch`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FetchToken(pub u64);
+
+/// The answer to a [`Fetch::Derived`].
+#[derive(Clone, Debug)]
+pub struct DerivedNames {
+    pub(crate) dir: Ino,
+    pub(crate) extent: Extent,
+    /// The entries in the order of their names.
+    pub(crate) entries: Vec<(Ino, Arc<Inode>)>,
+    /// A fill that is under way has stored the inodes up to this name.
+    pub(crate) stored_until: Bytes,
+}
+
+/// The names for which such a fetch has looked.
+#[derive(Clone, Debug)]
+pub(crate) enum Extent {
+    One(Bytes),
+    Page { after: Bytes, end: bool },
+}

@@ -7,8 +7,6 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use pando_proto::mds::{InodeRecord, Origin};
 use pando_proto::{ClientId, Epoch, Ino, ShardId, SubtreeId};
 
-use crate::features::snapshots::IndexedDir;
-
 /// First byte of every record value: the version of its format.
 pub const FORMAT: u8 = 1;
 
@@ -410,6 +408,17 @@ fn prefix(kind: u8, numbers: &[u64]) -> BytesMut {
 fn with(mut bytes: BytesMut, name: &Bytes) -> Bytes {
     bytes.put_slice(name);
     bytes.freeze()
+}
+
+/// A directory that may have an index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct IndexedDir {
+    /// The snapshot.
+    pub snapshot: u32,
+    /// The number of the last loss. Each loss voids all indexes, because they lack the marks of the repair (R115).
+    pub loss_number: u64,
+    /// The directory in the snapshot.
+    pub dir: Ino,
 }
 
 #[cfg(test)]

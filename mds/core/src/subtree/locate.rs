@@ -6,6 +6,7 @@ use smallvec::SmallVec;
 
 use crate::Namespace;
 use crate::api::{Context, Fetch, Located};
+use crate::features::hooks::check_splittable;
 use crate::operation::interrupt::Interrupt;
 use crate::operation::permission::Credentials;
 use crate::operation::resolve::find;
@@ -19,7 +20,7 @@ impl Namespace {
         let mut view = View::new(self, ctx);
         // R127: the map names only stored directories.
         let found = find(&mut view, Credentials::new(None), Some(target), true)
-            .and_then(|(ino, inode)| view.check_splittable(ino).map(|()| (ino, inode)))
+            .and_then(|(ino, inode)| check_splittable(&mut view, ino).map(|()| (ino, inode)))
             .and_then(|(ino, inode)| view.check_stored(ino, &inode).map(|()| (ino, inode)));
         if !matches!(found, Err(Interrupt::Missing)) {
             view.forget_foreign();

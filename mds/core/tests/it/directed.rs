@@ -19,11 +19,11 @@ mod usage;
 use std::sync::Arc;
 
 use pando_cluster_map::*;
-use pando_mds_core::api::{BatchId, Change, Context, Fetch, Fetched, FollowUp, Outcome, Write};
+use pando_mds_core::api::{BatchId, Change, Context, Done, Fetch, Fetched, FollowUp, Outcome, Task, Write};
 use pando_mds_core::excerpt::{Excerpt, ReadContext};
 use pando_mds_core::records::Key;
 use pando_mds_core::snapshots::{
-    Coverage, IndexCache, MAX_SLICE_INODES, ShownCache, SliceRead, SourceRead, derive_inodes, read_lent,
+    Coverage, IndexCache, MAX_SLICE_INODES, PathRead, ShownCache, SliceRead, SourceRead, derive_inodes, read_lent,
 };
 use pando_mds_core::trash::Trash;
 use pando_mds_core::{Config, Namespace};
@@ -242,19 +242,33 @@ impl Shell {
         })
     }
 
-    fn run(&mut self, op: Op) -> Result<Reply, Errno> {
+    fn begin(&mut self, op: Op) -> Result<Result<Reply, Task>, Errno> {
         self.context.now += 1;
         self.context.keeping =
             Trash::of(&self.map, ROOT_SUBTREE).map(|it| it.keeping(&self.map, self.context.now, false));
         self.context.source = self.read_source(&op).map_err(|error| error.errno)?;
-        let operation = Operation { op: Some(op.clone()) };
-        let mut result = self.decide(|ns, context| ns.apply(&operation, context));
-        if result.is_err()
-            && let Some(mut read) = self.ns.snapshot_read(&op, &self.map)
-        {
-            result = self.read(|context| read.run(context));
+        let operation = Operation { op: Some(op) };
+        let mut task = None;
+        let result = self.decide(|ns, context| match ns.apply(&operation, context) {
+            Outcome::Continue(next, reads) => {
+                task = Some(*next);
+                Outcome::Done(Done::unchanged(Err(Error::posix(Errno::EAGAIN)), reads))
+            }
+            outcome => outcome,
+        });
+        task.map_or_else(|| result.map(Ok), |task| Ok(Err(task))).map_err(|error| error.errno)
+    }
+
+    /// Runs an operation, also if it continues in a snapshot.
+    fn run(&mut self, op: Op) -> Result<Reply, Errno> {
+        match self.begin(op)? {
+            Ok(reply) => Ok(reply),
+            Err(Task::ReadSnapshot(path) | Task::ListChanges(path) | Task::ListTree(path, _)) => {
+                let mut read = PathRead::new(path, Arc::clone(&self.map));
+                self.read(|context| read.run(context)).map_err(|error| error.errno)
+            }
+            Err(task) => panic!("{task:?}"),
         }
-        result.map_err(|error| error.errno)
     }
 
     #[track_caller]

@@ -51,8 +51,8 @@ fn r148_the_report_of_a_write_ends_a_digest() {
 }
 
 #[test]
-fn r148_a_condition_may_name_the_kept_tag_or_that_of_release_0_5() {
-    for (version, holds) in [(0, false), (1, true), (2, false), (3, true)] {
+fn r148_a_condition_names_the_kept_tag() {
+    for (version, holds) in [(0, false), (1, true), (2, false), (3, false)] {
         let mut rig = Rig::new(config());
         rig.ok(write_file("f", b"bytes"));
         let created = rig.stat("f");
@@ -105,6 +105,55 @@ fn r175_a_put_opens_the_file_that_it_replaces_to_no_further_user() {
         let found = rig.stat("f");
         assert_eq!(outcome.map(|_| (found.uid, found.gid, found.mode)), expected, "{mode:o}");
     }
+}
+
+#[test]
+fn r155_a_copy_gives_its_creator_no_further_right() {
+    let plain = || CopyAttributes { mode: 0o644, ..Default::default() };
+    let with = |name: &'static str| vec![Xattr { name: name.into(), value: "1".into() }];
+    let file = || Content::Data("bytes".into());
+    let special = |kind: FileKind| Content::Special(SpecialFile { kind: kind.into(), device: 1 });
+    for (content, wanted, expected) in [
+        (
+            file(),
+            CopyAttributes { uid: Some(7), gid: Some(8), mode: 0o6400, xattrs: with("user.a"), ..plain() },
+            Ok(0o6400),
+        ),
+        (file(), CopyAttributes { uid: Some(0), ..plain() }, Err(Errno::EPERM)),
+        (file(), CopyAttributes { gid: Some(0), ..plain() }, Err(Errno::EPERM)),
+        (file(), CopyAttributes { xattrs: with("security.capability"), ..plain() }, Err(Errno::EPERM)),
+        (file(), CopyAttributes { xattrs: with("pando.inline_limit"), ..plain() }, Err(Errno::EINVAL)),
+        (file(), CopyAttributes { xattrs: [&with("user.a")[..]; 65].concat(), ..plain() }, Err(Errno::EINVAL)),
+        (special(FileKind::Fifo), plain(), Ok(0o644)),
+        (special(FileKind::BlockDevice), plain(), Err(Errno::EPERM)),
+        (special(FileKind::Directory), plain(), Err(Errno::EINVAL)),
+    ] {
+        let mut rig = Rig::new(config());
+        rig.ok(chmod("", 0o777));
+        let case = format!("{content:?} {wanted:?}");
+        let request = PutFileRequest { caller: user(7, &[8]), target: at("f"), ..Default::default() };
+        let op = Op::PutFile(PutFileRequest { content: Some(content), copy: vec![wanted], ..request }.into());
+        let outcome = rig.run_as(ClientId(1), op).map_err(|error| error.errno);
+        assert_eq!(outcome.map(|_| rig.stat("f").mode), expected, "{case}");
+        assert_eq!(rig.list("").len(), usize::from(expected.is_ok()), "{case}");
+    }
+}
+
+#[test]
+fn r155_only_the_owner_names_a_file_as_a_copy() {
+    let mut rig = Rig::new(config());
+    rig.ok(chmod("", 0o777));
+    let ino = rig.open("", 1, W | OpenFlag::Unnamed as u32).attr.unwrap().ino;
+    let mut put_as = |uid| {
+        let job_identity = Some(JobIdentity { number: 77, ctime: 5 });
+        let copy = vec![CopyAttributes { mode: 0o4755, mtime: Some(3), job_identity, ..Default::default() }];
+        let content = Some(Content::Unnamed(ino));
+        let request = PutFileRequest { caller: user(uid, &[]), target: at("f"), content, copy, ..Default::default() };
+        rig.run_as(ClientId(1), Op::PutFile(request.into())).err().map(|error| error.errno)
+    };
+    assert_eq!([put_as(7), put_as(0)], [Some(Errno::EPERM), None]);
+    let found = rig.stat("f");
+    assert_eq!((found.mode, found.mtime, found.inherited_ino, found.digest), (0o4755, 3, 77, None));
 }
 
 #[test]

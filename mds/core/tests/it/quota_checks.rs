@@ -184,11 +184,9 @@ fn r97_limits_are_reported_when_the_map_says_something_else() {
     assert_eq!(report(&rig, bytes(201), bytes_reached()), Some(ReachedLimits::default()));
 
     rig.write("g", b"");
-    let mut map = own_quota(Quota { files: 1, ..bytes(199) });
-    let older = ReachedLimits { files: true, ..bytes_reached() };
-    assert_eq!(rig.ns.unreported_limits(&map), Some(ReachedLimits { is_exceeded: true, files_doubled: true, ..older }));
-    map.feature_level -= 1;
-    assert_eq!(rig.ns.unreported_limits(&map), Some(older));
+    let map = own_quota(Quota { files: 1, ..bytes(199) });
+    let both = ReachedLimits { files: true, ..bytes_reached() };
+    assert_eq!(rig.ns.unreported_limits(&map), Some(ReachedLimits { is_exceeded: true, files_doubled: true, ..both }));
 }
 
 #[test]

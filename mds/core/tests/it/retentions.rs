@@ -66,8 +66,7 @@ impl Trashes {
         let now = self.rig.now;
         let retention =
             trash.map(|(trash, time)| Retention { removed_at: now, expires: now + time, trash, map_epoch: now as u64 });
-        self.rig.keeping =
-            Some(Keeping { now, retention, fixed_subtree: ROOT_SUBTREE, subtrees: [].into(), has_removers: true });
+        self.rig.keeping = Some(Keeping { now, retention, fixed_subtree: ROOT_SUBTREE, subtrees: [].into() });
         let before = self.ino_of(name);
         let _ = self.rig.run_as(ClientId(1), op);
         if self.ino_of(name) != before {

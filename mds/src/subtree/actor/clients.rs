@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
 use pando_mds_core::snapshots::Coverage;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::operation::Op;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
 use pando_mds_core::api::Change;
 use pando_mds_core::expiry::check_place;
 use pando_mds_core::object_history::sparse_objects;

@@ -26,7 +26,7 @@ impl Subtree {
             Err(error) => error_result(&self.view.with_origin(error)),
         };
         // R55: a token is issued when the operation runs. The file may be truncated while the reply waits.
-        self.add_tokens(&job, &mut result, done.change.as_ref());
+        self.add_tokens(&job, &mut result, done.change.as_ref(), done.written_file);
         if job.reports_size() {
             // R60: the reports of later appends may wait for this one.
             for (ino, _) in done.change.iter().flat_map(Change::inodes) {

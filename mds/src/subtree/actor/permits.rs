@@ -1,10 +1,11 @@
 //! The tokens in the answers of jobs, and the end of leases without a right (R74, R76).
 
 use pando_mds_core::api::Change;
+use pando_proto::Ino;
 use pando_proto::mds::{DataHome, OperationResult};
 
 use super::Subtree;
-use super::job::{Job, Work};
+use super::job::Job;
 use crate::results::for_each_placement;
 
 impl Subtree {
@@ -20,8 +21,13 @@ impl Subtree {
     }
 
     /// Adds a token to each placement of objects in a result (R54).
-    pub(in crate::subtree) fn add_tokens(&mut self, job: &Job, result: &mut OperationResult, change: Option<&Change>) {
-        let written = self.namespace.last_run().written_file.filter(|_| matches!(job.work, Work::Operation(_)));
+    pub(in crate::subtree) fn add_tokens(
+        &mut self,
+        job: &Job,
+        result: &mut OperationResult,
+        change: Option<&Change>,
+        written: Option<Ino>,
+    ) {
         for_each_placement(result, |ino, placement| {
             if placement.home() != DataHome::Objects {
                 return;

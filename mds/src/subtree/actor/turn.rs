@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use pando_cluster_map::Feature;
 use pando_mds_core::api::{CacheUsage, Context, Outcome};
 use pando_proto::mds::Operation;
 use pando_proto::mds::operation::Op;
@@ -224,7 +223,7 @@ impl Subtree {
             choices: None,
             limits: job.permit.as_ref().map(|permit| permit.limits(matches!(job.prepared, Some(Prepared::Source(..))))),
             lock_limit: self.lock_limit(job),
-            refuses_acls: matches!(job.work, Work::Operation(Operation { op: Some(Op::SetXattr(_)) }))
+            refuses_acls: matches!(job.work, Work::Operation(Operation { op: Some(Op::SetXattr(_) | Op::PutFile(_)) }))
                 && !self.deps.maps.current().allows_acls(),
             keeping: self.view.keeping(self.now, &self.deps.full_pgs),
             source: match &job.prepared {
@@ -389,10 +388,11 @@ impl Subtree {
         }
         match outcome {
             Outcome::Done(done) => {
-                if let Some(job) = self.read_pool_for(job, &done).and_then(|job| self.use_snapshots_for(job, &done)) {
+                if let Some(job) = self.prepare_change(job, &done) {
                     self.done(job, done);
                 }
             }
+            Outcome::Continue(task, reads) => self.continue_with(job, *task, reads),
             Outcome::Missing(fetches) => {
                 job.fetch_rounds += 1;
                 if job.fetch_rounds > MAX_ROUNDS {

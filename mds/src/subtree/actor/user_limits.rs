@@ -1,6 +1,5 @@
 //! Limits for the locks and the open files of one user, in all its sessions together (R88).
 
-use pando_cluster_map::Feature;
 use pando_cluster_map::settings::{MAX_LOCKS_PER_USER, MAX_OPEN_FILES_PER_USER};
 use pando_mds_core::api::LockLimit;
 use pando_proto::access::Role;

@@ -16,7 +16,6 @@ impl Subtree {
         }
         let conditions = CutConditions {
             view: &self.view,
-            namespace: &self.namespace,
             is_stopped: self.stop_reason.is_some(),
             has_freeze: self.freezer.has_freeze(),
             has_transaction: self.transactions.is_busy(),

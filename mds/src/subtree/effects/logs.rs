@@ -74,7 +74,7 @@ impl Subtree {
                     "the cluster is full (metadata pool): remove files and the snapshots that hold them, or add an OSD";
                 self.leases.revoke(client, cause);
             }
-            (_, Outcome::Done(Done { result: Ok(result), reads, change })) => {
+            (_, Outcome::Done(Done { result: Ok(result), reads, change, .. })) => {
                 self.end_log_job(&job);
                 self.commit_entry(&job, result.result, reads, change);
                 self.start_log_job(client);

@@ -90,7 +90,7 @@ impl Subtree {
         let context = self.internal_context();
         let Some((record, is_committed, holders)) = self.transactions.decision(id, &self.view.map) else {
             let error = Error::new(Reason::Internal, "R18: the transaction of a decision has ended before");
-            return Outcome::Done(Done { result: Err(error), reads: Reads::new(), change: None });
+            return Outcome::Done(Done::unchanged(Err(error), Reads::new()));
         };
         self.namespace.apply_decision(record, is_committed, holders, &context)
     }
@@ -146,7 +146,7 @@ impl Subtree {
         let own = self.view.map.subtrees.get(&self.own.subtree);
         let Some((dir, name)) = own.and_then(|own| Some((own.parent_dir?, bytes::Bytes::copy_from_slice(&own.name))))
         else {
-            return Outcome::Done(Done { result: Ok(done_result()), reads: Reads::new(), change: None });
+            return Outcome::Done(Done::unchanged(Ok(done_result()), Reads::new()));
         };
         let outcome = self.namespace.rename_root(dir, &name, &context);
         if matches!(outcome, Outcome::Done(_)) {

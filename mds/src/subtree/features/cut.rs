@@ -42,7 +42,6 @@ pub(in crate::subtree) enum CutEvent {
 /// The state of the subtree at the time of an event.
 pub(in crate::subtree) struct CutConditions<'a> {
     pub view: &'a MapView,
-    pub namespace: &'a Namespace,
     /// The actor serves no longer, and is about to end.
     pub is_stopped: bool,
     pub has_freeze: bool,
@@ -110,11 +109,11 @@ impl Cut {
     /// Returns true if an outcome changes something in the scope.
     fn concerns(&self, outcome: &Outcome, namespace: &Namespace) -> bool {
         match outcome {
-            Outcome::Done(Done { change, .. }) => {
+            Outcome::Done(Done { change, written_file, .. }) => {
                 let changes = change.as_ref().is_some_and(|change| {
                     self.scope == Scope::All && change.inodes().next().is_some() || namespace.changes_linked(change)
                 });
-                changes || namespace.last_run().written_file.is_some_and(|ino| self.holds_file(ino, namespace))
+                changes || written_file.is_some_and(|ino| self.holds_file(ino, namespace))
             }
             Outcome::NeedSpill(ino) | Outcome::TruncateFirst(ino, _) => self.holds_file(*ino, namespace),
             Outcome::CrossSubtree(..) => true,

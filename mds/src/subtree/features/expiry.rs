@@ -26,7 +26,7 @@ impl RuleChange {
         let map = splitter.deps.maps.current();
         let subtree = if dir == own.root { map.subtrees.get(&own.subtree) } else { None };
         let present = subtree.and_then(|it| it.expiry.as_deref());
-        let expiry = new_rule(&map, present, &request, author)?;
+        let expiry = new_rule(present, &request, author)?;
         if expiry.is_some() && present.is_none() {
             map.check_snapshot_root(own.subtree, subtree.is_none())?;
         }

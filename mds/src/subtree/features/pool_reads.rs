@@ -6,17 +6,18 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use pando_mds_core::api::{BatchId, Done, Reads};
+use pando_mds_core::api::{BatchId, Reads, Task};
+use pando_mds_core::clones::read_clones;
 use pando_mds_core::expiry::complete_answer;
-use pando_mds_core::trash::{PassedWays, TrashRead};
-use pando_mds_core::usage::UsageRead;
+use pando_mds_core::snapshots::PathRead;
+use pando_mds_core::trash::PassedWays;
 use pando_proto::mds::OperationResult;
-use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::{Error, Ino, Reason};
+use pando_proto::{Error, Reason};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::expiry::RuleChange;
+use super::snapshot_jobs::list_tree;
 use crate::backends::Io;
 use crate::subtree::actor::Subtree;
 use crate::subtree::actor::errors::overloaded;
@@ -106,59 +107,48 @@ impl PoolReads {
 }
 
 impl Subtree {
-    /// Begins the reads that an answer still needs. Returns the job if its answer is complete.
-    pub(in crate::subtree) fn read_pool_for(&mut self, job: Job, done: &Done) -> Option<Job> {
-        let (Some(op), Ok(result)) = (job.work.op(), &done.result) else { return Some(job) };
-        let subtree = self.own.subtree;
-        let reading: Io<Reply> = match (op, &result.result) {
-            (Op::GetUsage(request), Some(Reply::GetUsage(found))) => {
-                let counted = self.namespace.counted_usage();
-                let read = UsageRead { request: request.clone(), dir: Ino(found.ino), subtree, counted };
-                let reader = self.reader_for(&job);
-                Box::pin(async move { reader.run(|context| read.run(context)).await.map(Reply::GetUsage) })
-            }
-            (Op::ReadTrash(request), Some(Reply::ReadTrash(found))) => {
-                let read = TrashRead {
-                    request: request.clone(),
-                    dir: Ino(found.ino),
-                    subtree,
-                    now: self.now,
-                    moved_at: found.moved_at,
-                };
-                let reader = self.reader_for(&job);
-                let ways = Rc::clone(self.pool_reads.trash_ways.get_or_init(Rc::default));
-                Box::pin(async move {
-                    reader.run(|context| read.run(context, &mut ways.borrow_mut())).await.map(Reply::ReadTrash)
-                })
-            }
-            (Op::GetExpiry(_), Some(Reply::GetExpiry(found))) => {
-                let map = self.deps.maps.current();
-                let answer = complete_answer(&map, &self.namespace, Ino(found.ino), self.own.epoch, self.now);
-                self.answer_later(job, done.reads.clone(), async move { Ok(Reply::GetExpiry(answer)) });
-                return None;
-            }
-            (Op::SetExpiry(request), Some(Reply::SetExpiry(found))) => {
-                let dir = Ino(found.ino);
-                let change =
-                    RuleChange { request: (**request).clone(), dir, own: self.own, author: self.view.user_of(&job) };
-                self.answer_later(job, done.reads.clone(), change.run(self.splitter.clone()));
-                return None;
-            }
-            _ => return Some(job),
-        };
+    /// Parks a job until its task has the answer. The answer leaves when `reads` are durable.
+    pub(in crate::subtree) fn continue_with(&mut self, job: Job, task: Task, reads: Reads) {
+        let (reader, map) = (self.reader_for(&job), self.deps.maps.current());
         // The pool has to show each change that was answered before, also in the further shards of its batch (R5).
-        let reading = self.pool_reads.after(self.commits.unsettled().map(|(_, newest)| newest), reading);
-        self.answer_later(job, done.reads.clone(), reading);
-        None
-    }
-
-    /// Parks a job until a task has its answer. The answer leaves when `reads` are durable.
-    pub(in crate::subtree) fn answer_later(
-        &mut self,
-        job: Job,
-        reads: Reads,
-        answering: impl Future<Output = Result<Reply, Error>> + 'static,
-    ) {
+        let newest = self.commits.unsettled().map(|(_, newest)| newest);
+        let limits = &mut self.pool_reads;
+        let answering: Io<Reply> = match task {
+            Task::ReadSnapshot(path) => {
+                Box::pin(limits.limited(async move { reader.answer(PathRead::new(path, map)).await }))
+            }
+            Task::ListChanges(path) => {
+                Box::pin(limits.list_changes(async move { reader.answer(PathRead::new(path, map)).await }))
+            }
+            Task::ListTree(path, awaits_index) => Box::pin(limits.limited(list_tree(
+                Rc::clone(&self.deps),
+                reader,
+                PathRead::new(path, map),
+                awaits_index,
+            ))),
+            Task::ListSnapshots => self.list_snapshots(reader),
+            Task::ChangeSnapshots(change) => self.change_snapshots(&job, change),
+            Task::ListClones(request, dir) => Box::pin(limits.limited(async move {
+                reader.run(|context| read_clones(context, &request, dir)).await.map(Reply::ListClones)
+            })),
+            Task::ReadUsage(read) => {
+                Box::pin(limits.after(newest, async move { reader.run(|it| read.run(it)).await.map(Reply::GetUsage) }))
+            }
+            Task::ReadTrash(read) => {
+                let ways = Rc::clone(limits.trash_ways.get_or_init(Rc::default));
+                Box::pin(limits.after(newest, async move {
+                    reader.run(|context| read.run(context, &mut ways.borrow_mut())).await.map(Reply::ReadTrash)
+                }))
+            }
+            Task::GetExpiry(dir) => {
+                let answer = complete_answer(&map, &self.namespace, dir, self.own.epoch, self.now);
+                Box::pin(async move { Ok(Reply::GetExpiry(answer)) })
+            }
+            Task::SetExpiry(request, dir) => {
+                let change = RuleChange { request, dir, own: self.own, author: self.view.user_of(&job) };
+                Box::pin(change.run(self.splitter.clone()))
+            }
+        };
         if let Some(id) = self.park_for_task(job) {
             self.tasks.spawn(async move { Event::PoolRead(id, Box::new(answering.await), reads) });
         }

@@ -6,28 +6,28 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Feature, mirrors};
-use pando_mds_core::api::{Done, Outcome};
-use pando_mds_core::clones::{check_replaceable, check_unused, read_clones};
-use pando_mds_core::snapshots::PathRead;
+use futures_util::future::Either;
+use pando_cluster_map::{ClusterMap, Feature};
+use pando_mds_core::api::{self, Done, Outcome, Purpose};
+use pando_mds_core::clones::check_unused;
+use pando_mds_core::snapshots::{ChangeStep, PathRead, SnapshotChange};
 use pando_mds_core::usage::{check_promoted_size, limits_promotions};
-use pando_proto::mds::change_clone_request::Change as CloneChange;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{
-    ChangeCloneRequest, ChangeSnapshotResponse, CloneState, CloneTreeRequest, CreateSnapshot, DraftKind, FileKind,
-    LinkRule, ListSnapshotsResponse, ListTreeResponse, Operation,
+    ChangeSnapshotResponse, CloneState, CloneTreeRequest, DraftKind, FileKind, LinkRule, ListSnapshotsResponse,
+    ListTreeResponse,
 };
-use pando_proto::mon::Snapshot;
 use pando_proto::mon::change_snapshots_request::Change as MapChange;
 use pando_proto::rights::Right;
-use pando_proto::{ClientId, Errno, Error, Ino, Reason, SubtreeId, shown};
+use pando_proto::{Errno, Error, SubtreeId, shown};
 
 use super::cut::Cuts;
 use super::replacements::{ReplacementConditions, Verdict};
+use crate::backends::Io;
 use crate::ownership::Ownership;
-use crate::snapshots::{self, Changer, Cutter, Reader};
+use crate::snapshots::{self, Changer, Cutter, Reader, info_of};
 use crate::subtree::actor::Subtree;
 use crate::subtree::actor::deps::ActorDeps;
 use crate::subtree::actor::errors::retry_now;
@@ -106,7 +106,12 @@ async fn prepare_clone(
 }
 
 /// Answers a `ListTree` (R157).
-async fn list_tree(deps: Rc<ActorDeps>, reader: Reader, read: PathRead, awaits_index: bool) -> Result<Reply, Error> {
+pub(super) async fn list_tree(
+    deps: Rc<ActorDeps>,
+    reader: Reader,
+    read: PathRead,
+    awaits_index: bool,
+) -> Result<Reply, Error> {
     let listing = reader.begin_listing(read).await?;
     if awaits_index && let Some(origin) = listing.origin() {
         // The client repeats the request, so that a slow index keeps no other read waiting.
@@ -122,43 +127,6 @@ fn changer_for(job: &Job, view: &MapView) -> Changer {
     let Ownership { subtree, root, .. } = view.own;
     let may_only_read = job.permit.as_ref().is_some_and(|permit| permit.right() < Right::Write);
     Changer { subtree, root, client: job.client, request: job.request, author: view.user_of(job), may_only_read }
-}
-
-/// The next step of a request that changes the snapshots of a directory.
-#[derive(Debug, PartialEq)]
-enum ChangeStep {
-    /// The directory is the root of the subtree, so the map can take the change.
-    Make(Change),
-    /// The snapshot gets an index, unless it has one.
-    Index(Snapshot),
-    /// The directory has to become a subtree first.
-    Split,
-    /// The request ends a schedule that does not exist.
-    Nothing,
-}
-
-impl ChangeStep {
-    fn of(change: Change, dir: Ino, own: Ownership, map: &ClusterMap, is_full: bool) -> Result<Self, Error> {
-        match change {
-            // I9: with a snapshot, no deletion in the directory would free space.
-            Change::Create(_) if is_full => Err(Error::new(Reason::NoSpace, snapshots::FULL)),
-            Change::Present(_) if dir != own.root && is_full => Err(Error::new(Reason::NoSpace, snapshots::FULL)),
-            Change::Index(name) => {
-                let found = map.find_snapshot(own.subtree, name.as_bytes()).filter(|_| dir == own.root);
-                found.cloned().map(Self::Index).ok_or_else(|| snapshots::unknown(name.as_bytes()))
-            }
-            // A job that cannot be promoted does not start.
-            Change::Create(CreateSnapshot { is_watched: true, .. }) if dir == own.root => {
-                check_replaceable(map, own.subtree).map(|()| Self::Make(change))
-            }
-            _ if dir == own.root => Ok(Self::Make(change)),
-            Change::Remove(name) => Err(snapshots::unknown(name.as_bytes())),
-            Change::Schedule(schedule) if schedule.every_seconds == 0 => Ok(Self::Nothing),
-            Change::Create(_) | Change::Schedule(_) | Change::Present(_) | Change::Hold(_) => {
-                map.check_snapshot_root(own.subtree, true).map(|()| Self::Split)
-            }
-        }
-    }
 }
 
 impl Subtree {
@@ -182,9 +150,11 @@ impl Subtree {
 
     /// Reads the content that an operation is going to share. Returns the job if it may run.
     pub(in crate::subtree) fn read_source_first(&mut self, job: Job) -> Option<Job> {
-        let Work::Operation(operation @ Operation { op: Some(op @ (Op::CloneTree(_) | Op::Borrow(_))) }) = &job.work
-        else {
-            return Some(job);
+        let Work::Operation(operation) = &job.work else { return Some(job) };
+        let source = match &operation.op {
+            Some(Op::CloneTree(request)) => Either::Left(request.clone()),
+            Some(Op::Borrow(request)) => Either::Right(request.clone()),
+            _ => return Some(job),
         };
         let checked = match job.prepared.as_ref().map(|prepared| check_source(prepared, &self.view.map)) {
             Some(Ok(())) => return Some(job),
@@ -196,15 +166,13 @@ impl Subtree {
             return None;
         }
         let reader = self.reader_for(&job);
-        let op = op.clone();
         let client = job.client;
         let own = (self.own.subtree, self.view.user_of(&job));
         let deps = Rc::clone(&self.deps);
         let reading = self.pool_reads.limited(async move {
-            match op {
-                Op::CloneTree(request) => prepare_clone(&deps, &reader, &request, own).await,
-                Op::Borrow(request) => reader.lent_to(client, &request).await.map(|it| Prepared::Lent(it.0, it.1)),
-                _ => Ok(Prepared::Fenced),
+            match source {
+                Either::Left(request) => prepare_clone(&deps, &reader, &request, own).await,
+                Either::Right(request) => reader.lent_to(client, &request).await.map(|it| Prepared::Lent(it.0, it.1)),
             }
         });
         self.prepare(job, reading);
@@ -254,72 +222,11 @@ impl Subtree {
         }
     }
 
-    /// Begins the work that a decided operation still needs. Returns the job if there is none.
-    pub(in crate::subtree) fn use_snapshots_for(&mut self, job: Job, done: &Done) -> Option<Job> {
-        let Some(op) = job.work.op() else { return Some(job) };
-        let reads = done.reads.clone();
-        match (op, done.result.as_ref().ok().and_then(|result| result.result.as_ref())) {
-            (_, None) => {
-                let Some(read) = self.namespace.snapshot_read(op, &self.deps.maps.current()) else { return Some(job) };
-                let reader = self.reader_for(&job);
-                if let Op::ListTree(request) = op {
-                    let listing = list_tree(Rc::clone(&self.deps), reader, read, request.awaits_index);
-                    self.answer_later(job, reads, self.pool_reads.limited(listing));
-                    return None;
-                }
-                let reading = async move { reader.answer(read).await };
-                if matches!(op, Op::ListChanges(_)) {
-                    self.answer_later(job, reads, self.pool_reads.list_changes(reading));
-                } else {
-                    self.answer_later(job, reads, self.pool_reads.limited(reading));
-                }
-            }
-            (_, Some(Reply::ListSnapshots(found))) if Ino(found.ino) == self.own.root => {
-                let listing = self.reader_for(&job).list(self.own.subtree);
-                let ino = found.ino;
-                let maps = self.deps.maps.clone();
-                let subtree = self.own.subtree;
-                let now = self.now;
-                let is_full = self.deps.full_pgs.is_any_pool_full();
-                self.answer_later(job, reads, async move {
-                    let mut list = ListSnapshotsResponse { ino, now, ..listing.await };
-                    snapshots::add_states(&mut list, &maps.current(), subtree, now, is_full);
-                    Ok(Reply::ListSnapshots(list))
-                });
-            }
-            (Op::ListClones(request), Some(Reply::ListClones(found))) => {
-                let request = request.clone();
-                let dir = Ino(found.ino);
-                let reader = self.reader_for(&job);
-                let listing =
-                    async move { reader.run(|it| read_clones(it, &request, dir)).await.map(Reply::ListClones) };
-                self.answer_later(job, reads, self.pool_reads.limited(listing));
-            }
-            (
-                Op::ChangeClone(ChangeCloneRequest { change: Some(CloneChange::Evict(_)), .. }),
-                Some(Reply::ChangeClone(it)),
-            ) => {
-                let map = self.deps.maps.current();
-                if Ino(it.ino) == self.own.root
-                    && let Err(error) = check_unused(&map, self.own.subtree)
-                {
-                    self.fail(job, error);
-                    return None;
-                }
-                let name = it.end.as_ref().map(|end| shown(&end.name)).unwrap_or_default();
-                let subtree = shown(&map.path_of(self.own.subtree));
-                pando_rpc::audit::log_eviction(&self.view.user_of(&job), job.client.0, &subtree, &name);
-                return Some(job);
-            }
-            (_, Some(Reply::ChangeClone(it))) if it.end.is_some() && !self.deps.maps.current().has_ending_clones() => {
-                let deps = Rc::clone(&self.deps);
-                self.prepare(job, async move { allow_ends(&deps).await.map(|()| Prepared::Fenced) });
-            }
-            (Op::ChangeSnapshot(request), Some(Reply::ChangeSnapshot(found))) => {
-                let change = request.change.clone();
-                self.change_snapshots(job, change, found, done);
-            }
-            (_, Some(Reply::Lend(_))) if job.prepared.is_none() => {
+    /// Does what the purpose of a change asks for before its commit. Returns the job if nothing is left to do.
+    pub(in crate::subtree) fn prepare_change(&mut self, job: Job, done: &Done) -> Option<Job> {
+        let Some(change) = &done.change else { return Some(job) };
+        match change.purpose {
+            Purpose::Loan if job.prepared.is_none() => {
                 // A write whose call has failed may still arrive, and would change both files.
                 let writers = self.cuts.writers.sessions(&self.view.map, true);
                 let starts_sweep = self.view.map.snapshots.is_none();
@@ -334,69 +241,85 @@ impl Subtree {
                     fencing.await.map(|()| Prepared::Fenced).map_err(|_| Error::posix(Errno::EOPNOTSUPP))
                 });
             }
-            _ => return Some(job),
+            Purpose::EndOfClone if !self.deps.maps.current().has_ending_clones() => {
+                let deps = Rc::clone(&self.deps);
+                self.prepare(job, async move { allow_ends(&deps).await.map(|()| Prepared::Fenced) });
+            }
+            Purpose::Eviction => match self.admit_eviction(&job, change) {
+                Ok(()) => return Some(job),
+                Err(error) => self.fail(job, error),
+            },
+            Purpose::Ordinary | Purpose::Mark | Purpose::Clearing | Purpose::Loan | Purpose::EndOfClone => {
+                return Some(job);
+            }
         }
         None
     }
 
-    fn change_snapshots(&mut self, job: Job, change: Option<Change>, found: &ChangeSnapshotResponse, done: &Done) {
-        let dir = Ino(found.ino);
-        let first_after_promotion = found.first_after_promotion;
+    /// Refuses the eviction of a clone that is in use, and logs any other.
+    fn admit_eviction(&self, job: &Job, change: &api::Change) -> Result<(), Error> {
         let map = self.deps.maps.current();
-        // R146: the snapshot of a mirror replaces an earlier one, which may be all that keeps the cluster full.
-        let is_full = self.deps.full_pgs.is_any_pool_full() && !job.work.asks_for_reserve();
-        let is_forced = matches!(job.work.op(), Some(Op::ChangeSnapshot(request)) if request.is_forced);
-        let step = snapshots::check_change(change, job.client != ClientId(0))
-            .and_then(|change| snapshots::check_hold(change, dir == self.own.root, first_after_promotion))
-            .and_then(|change| ChangeStep::of(change, dir, self.own, &map, is_full))
-            .and_then(|step| match &step {
-                ChangeStep::Make(Change::Remove(name)) if !is_forced => {
-                    mirrors::check_removal(&map, self.own.subtree, name).map(|()| step)
-                }
-                _ => Ok(step),
-            });
-        let reads = done.reads.clone();
-        let answer =
-            move |created| Reply::ChangeSnapshot(ChangeSnapshotResponse { ino: dir.0, created, ..Default::default() });
-        match step {
-            Err(error) => self.fail_when_durable(job, error, reads),
-            Ok(ChangeStep::Nothing) => self.answer_later(job, reads, async move { Ok(answer(None)) }),
-            Ok(ChangeStep::Make(change)) => {
-                let changer = changer_for(&job, &self.view);
-                let cutter = self.cutter();
-                let turn = Rc::clone(&self.cuts.turn);
-                self.answer_later(job, reads, async move {
-                    let _turn = turn.lock().await;
-                    match change {
-                        Change::Present(_) => {
-                            changer.present(&cutter, is_full).await.map(|it| Some(snapshots::info_of(&it)))
-                        }
-                        Change::Hold(number) => {
-                            let holding = changer.hold(&cutter, number, first_after_promotion, is_full);
-                            holding.await.map(|it| Some(snapshots::info_of(&it)))
-                        }
-                        change => changer.run(&cutter, change).await,
-                    }
-                    .map(answer)
-                });
+        for (ino, clone) in change.inodes() {
+            if ino == self.own.root {
+                check_unused(&map, self.own.subtree)?;
             }
-            Ok(ChangeStep::Index(snapshot)) => {
-                let deps = Rc::clone(&self.deps);
-                self.answer_later(job, reads, async move {
-                    let is_indexed = deps.indexes.request_whole(&map, &snapshot).await?;
-                    if !is_indexed {
+            let end = clone.and_then(|clone| clone.clone_state.as_ref()?.end.as_ref());
+            let name = end.map(|end| shown(&end.name)).unwrap_or_default();
+            let subtree = shown(&map.path_of(self.own.subtree));
+            pando_rpc::audit::log_eviction(&self.view.user_of(job), job.client.0, &subtree, &name);
+        }
+        Ok(())
+    }
+
+    /// Returns the answer to a list of the snapshots of the subtree's root.
+    pub(super) fn list_snapshots(&self, reader: Reader) -> Io<Reply> {
+        let Ownership { subtree, root, .. } = self.own;
+        let (maps, now, is_full) = (self.deps.maps.clone(), self.now, self.deps.full_pgs.is_any_pool_full());
+        Box::pin(async move {
+            let mut list = ListSnapshotsResponse { ino: root.0, now, ..reader.list(subtree).await };
+            snapshots::add_states(&mut list, &maps.current(), subtree, now, is_full);
+            Ok(Reply::ListSnapshots(list))
+        })
+    }
+
+    /// Returns the answer to a change of snapshots.
+    pub(super) fn change_snapshots(&self, job: &Job, wanted: SnapshotChange) -> Io<Reply> {
+        let SnapshotChange { dir, first_after_promotion, .. } = wanted;
+        let deps = Rc::clone(&self.deps);
+        let map = deps.maps.current();
+        // R146: the snapshot of a mirror replaces an earlier one, which may be all that keeps the cluster full.
+        let is_full = deps.full_pgs.is_any_pool_full() && !job.work.asks_for_reserve();
+        let step = wanted.step(&map, self.own.subtree, is_full);
+        let (changer, cutter, splitter) = (changer_for(job, &self.view), self.cutter(), self.splitter.clone());
+        let turn = Rc::clone(&self.cuts.turn);
+        Box::pin(async move {
+            let mut answer = ChangeSnapshotResponse { ino: dir.0, ..ChangeSnapshotResponse::default() };
+            match step? {
+                ChangeStep::Nothing => {}
+                ChangeStep::Make(change) => {
+                    let _turn = turn.lock().await;
+                    answer.created = match change {
+                        Change::Present(_) => Some(info_of(&changer.present(&cutter, is_full).await?)),
+                        Change::Hold(number) => {
+                            Some(info_of(&changer.hold(&cutter, number, first_after_promotion, is_full).await?))
+                        }
+                        change => changer.run(&cutter, change).await?,
+                    };
+                }
+                ChangeStep::Index(snapshot) => {
+                    answer.is_indexed = deps.indexes.request_whole(&map, &snapshot).await?;
+                    if !answer.is_indexed {
                         snapshots::check_progress(&map, &deps.full_pgs)?;
                     }
-                    Ok(Reply::ChangeSnapshot(ChangeSnapshotResponse { ino: dir.0, is_indexed, ..Default::default() }))
-                });
+                }
+                ChangeStep::Split => {
+                    // The split ends this actor, and the client repeats its request.
+                    splitter.split(dir).await?;
+                    return Err(retry_now("the directory has become a subtree"));
+                }
             }
-            Ok(ChangeStep::Split) => {
-                // The split ends this actor, and the client repeats its request.
-                let splitting = self.splitter.clone().split(dir);
-                let repeat = retry_now("the directory has become a subtree");
-                self.answer_later(job, reads, async move { splitting.await.and(Err(repeat)) });
-            }
-        }
+            Ok(Reply::ChangeSnapshot(answer))
+        })
     }
 }
 

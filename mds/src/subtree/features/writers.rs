@@ -5,13 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pando_cluster_map::{ClusterMap, Feature, Session};
+use pando_cluster_map::{ClusterMap, Session};
 use pando_mds_core::Namespace;
 use pando_mds_core::api::Change;
 use pando_mds_core::snapshots::is_linked;
-use pando_proto::{ClientId, Epoch, Errno, Error, Ino, Reason, SubtreeId};
-
-use crate::subtree::files::reclaims::Reclaims;
+use pando_proto::{ClientId, Epoch, Ino, SubtreeId};
 
 /// Largest number of directories in `linked_dirs`.
 const MAX_LINKED_DIRS: usize = 4096;
@@ -93,7 +91,7 @@ impl Writers {
     }
 
     /// Returns the sessions that may write any file, or without `is_any` one with several names.
-    fn sessions(&self, map: &ClusterMap, is_any: bool) -> Vec<ClientId> {
+    pub fn sessions(&self, map: &ClusterMap, is_any: bool) -> Vec<ClientId> {
         let is_any = is_any || self.has_linked();
         let unknown = if is_any { self.opened_at.max(self.arrived_at) } else { self.opened_at };
         let may_write = |(client, session): &(&ClientId, &Session)| {

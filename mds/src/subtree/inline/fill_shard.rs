@@ -3,9 +3,8 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use pando_cluster_map::Feature;
 use pando_mds_core::Placement;
-use pando_proto::{ClientId, ShardId, SubtreeId};
+use pando_proto::{ShardId, SubtreeId};
 
 use crate::room::Survey;
 use crate::subtree::actor::Subtree;

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_cluster_map::{Feature, Standing};
+use pando_cluster_map::Standing;
 use pando_mds_core::DirectoryLimit;
 use pando_mds_core::api::Outcome;
 use pando_proto::SubtreeId;

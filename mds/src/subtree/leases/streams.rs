@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
 use pando_mds_core::api::Reads;
 use pando_mds_core::leases::{EXCLUSIVE_LEASE_TIME, MAX_EXCLUSIVE_LEASES, MAX_LOG_ENTRIES};
 use pando_proto::mds::lease_event::Event as Outgoing;

@@ -47,17 +47,9 @@ impl Rig {
 
     /// Returns the leases of a subtree to which A and B have streams.
     fn new() -> Self {
-        Self::with_streams(Attach::default())
-    }
-
-    fn with_turns() -> Self {
-        Self::with_streams(Attach { takes_turns: true, ..Attach::default() })
-    }
-
-    fn with_streams(attach: Attach) -> Self {
         let mut rig = Self::restored(Vec::new());
         for client in [A, B] {
-            rig.attach(client, attach.clone());
+            rig.attach(client, Attach::default());
             rig.receive(client, Request::Renew(Renew::default()));
             rig.sent(client);
         }
@@ -137,7 +129,7 @@ fn r29_a_change_waits_for_the_last_reader() {
 
 #[test]
 fn r127_a_discard_recalls_its_whole_range_at_once() {
-    let mut rig = Rig::with_turns();
+    let mut rig = Rig::new();
     let dirs = Vec::from_iter(100..120);
     for &dir in &dirs {
         rig.leases.decide_guess(A, STREAM, &mut DirectoryLease { dir, ..DirectoryLease::default() }, &rig.conditions);
@@ -269,7 +261,7 @@ fn r38_entries_of_one_batch_get_one_acknowledgement_when_it_is_durable() {
 
 #[test]
 fn r67_a_busy_writer_is_recalled_when_its_turn_is_over_and_keeps_its_log() {
-    let mut rig = Rig::with_turns();
+    let mut rig = Rig::new();
     rig.ask(A, true);
     assert_eq!([rig.ask(B, true), rig.ask(B, true)], [GrantDecision::WaitForTurn(TURN_TIME), GrantDecision::Wait]);
     assert_eq!(rig.sent(A), [Outgoing::Wanted(Recall { keeps_copy: true, ..recall(0) })]);
@@ -286,7 +278,7 @@ fn r67_a_busy_writer_is_recalled_when_its_turn_is_over_and_keeps_its_log() {
 
 #[test]
 fn r67_a_writer_that_gives_its_turn_back_and_stays_silent_loses_its_lease() {
-    let mut rig = Rig::with_turns();
+    let mut rig = Rig::new();
     rig.ask(A, true);
     rig.ask(B, true);
     rig.receive(A, Request::GiveBack(Recall { keeps_copy: true, ..recall(0) }));
@@ -299,7 +291,7 @@ fn r67_a_writer_that_gives_its_turn_back_and_stays_silent_loses_its_lease() {
 
 #[test]
 fn r32_a_freeze_closes_the_log_of_a_writer_between_two_turns() {
-    let mut rig = Rig::with_turns();
+    let mut rig = Rig::new();
     rig.ask(A, true);
     rig.change(B);
     rig.receive(A, Request::Release(1));
@@ -311,7 +303,7 @@ fn r32_a_freeze_closes_the_log_of_a_writer_between_two_turns() {
 
 #[test]
 fn r68_a_lease_that_ends_by_time_gets_no_journal() {
-    let mut rig = Rig::with_turns();
+    let mut rig = Rig::new();
     rig.ask(A, false);
     rig.change(B);
     let effects = rig.timer_after(Duration::from_secs(3));

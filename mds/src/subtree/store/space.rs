@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
-use pando_mds_core::api::{Change, FollowUp, Write};
+use pando_mds_core::api::{Change, FollowUp, Purpose, Write};
 use pando_mds_core::pipeline::frees_space;
 use pando_mds_core::records::{Key, VersionKind};
 use pando_mds_core::snapshots::Filling;
@@ -32,7 +32,7 @@ pub(in crate::subtree) struct Space<'a> {
 impl Space<'_> {
     /// Refuses the change of a job that lacks space. Returns true if the change may use the reserve (I9).
     pub fn admit(&self, work: &Work, change: &Change, namespace: &Namespace) -> Result<bool, Error> {
-        if self.may_use_reserve(work, change, namespace) {
+        if self.may_use_reserve(work, change) {
             return Ok(true);
         }
         if work.asks_for_reserve() {
@@ -79,7 +79,7 @@ impl Space<'_> {
         Err(Error::new(Reason::Unavailable, text).retry_after(RECOVERY_PAUSE))
     }
 
-    fn may_use_reserve(&self, work: &Work, change: &Change, namespace: &Namespace) -> bool {
+    fn may_use_reserve(&self, work: &Work, change: &Change) -> bool {
         let is_reserve_low = || self.log_needs_reserve(&change.writes);
         let operation = match work {
             Work::Operation(operation) => operation,
@@ -94,14 +94,14 @@ impl Space<'_> {
         match &operation.op {
             // Programs lock files that they only read or delete.
             Some(Op::Lock(_)) => true,
-            _ if namespace.last_run().only_marks && change.writes.len() == 1 => true,
+            _ if change.purpose == Purpose::Mark && change.writes.len() == 1 => true,
             // R106: a cloned directory gives up its origin. That is a part of its removal.
             Some(Op::Unshare(request)) if request.discards => !(stores_version(&change.writes) && is_reserve_low()),
             // R128: so is the change of the end of a clone, but not a new link in it.
             Some(Op::ChangeClone(ChangeCloneRequest { change: Some(CloneChange::Join(_)), .. })) => false,
             Some(Op::ChangeClone(_)) => !(stores_version(&change.writes) && is_reserve_low()),
             // R130: nothing in a replaced directory can be read or deleted before its clearing.
-            _ if namespace.last_run().is_clearing => !is_reserve_low(),
+            _ if change.purpose == Purpose::Clearing => !is_reserve_low(),
             // R146: the promotion of a mirror's target stores names, and no contents.
             _ if work.asks_for_reserve() && !stores_body(&change.writes) => !is_reserve_low(),
             // R105: the operation stores a version only because a handle may write the file. Programs also open a file

@@ -74,17 +74,9 @@ fn implemented_type(line: &str) -> Option<&str> {
     header[start..].split([' ', '<']).next()?.rsplit("::").next()
 }
 
-fn declared_struct(line: &str) -> Option<&str> {
-    without_visibility(line).strip_prefix("struct ")?.split([' ', '<', '(']).next()
-}
-
 /// Counts the methods of each type in a file, with those of traits.
 pub fn methods_by_type(source: &str) -> BTreeMap<&str, usize> {
     count_items(source, implemented_type, |item| item.split(' ').take(3).any(|word| word == "fn"))
-}
-
-pub fn fields_by_type(source: &str) -> BTreeMap<&str, usize> {
-    count_items(source, declared_struct, |_| true)
 }
 
 #[test]
@@ -93,11 +85,4 @@ fn methods_are_counted_with_any_visibility_and_in_each_kind_of_block() {
         pub(in crate::big) async fn b() {}\n}\nimpl Marker for Other {}\nimpl<T: Into<U>> Other<T> {\n    fn c() {}\n}\n\
         impl Actor<X> for crate::Big {\n    type Context = ();\n    pub fn d() {}\n}\n";
     assert_eq!(methods_by_type(source), BTreeMap::from([("Big", 3), ("Other", 1)]));
-}
-
-#[test]
-fn fields_are_counted_without_their_comments_and_attributes() {
-    let source = "struct Id(u64);\npub(crate) struct Big<T> {\n    /// One.\n    #[serde(skip)]\n    pub a: T,\n    \
-        _b: Map<\n        K,\n    >,\n}\n";
-    assert_eq!(fields_by_type(source), BTreeMap::from([("Big", 2)]));
 }

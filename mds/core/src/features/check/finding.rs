@@ -6,7 +6,7 @@ use bytes::Bytes;
 use pando_proto::Ino;
 use pando_proto::mds::InodeRecord;
 
-use crate::features::clones::replacement::is_remains;
+use crate::store::inode::is_remains;
 use crate::store::records::Key;
 
 /// Name of an inode in a directory.

@@ -6,11 +6,11 @@ use pando_proto::mds::{CloneInfo, ListClonesRequest, ListClonesResponse};
 use pando_proto::{Error, Ino, SubtreeId};
 
 use super::eviction::Uses;
-use super::replacement::is_remains;
-use crate::features::excerpt::{Excerpt, ReadContext, Scan, collect_all, for_shell};
+use crate::features::excerpt::{Excerpt, ReadContext, Scan, for_shell};
 use crate::features::snapshots::Places;
-use crate::operation::interrupt::OpResult;
+use crate::operation::interrupt::{OpResult, collect_all};
 use crate::operation::permission::Credentials;
+use crate::store::inode::is_remains;
 use crate::store::records::Key;
 
 /// The clones of the cluster that one request looks at. Each may have two paths of 4 KiB in the answer.

@@ -11,10 +11,12 @@
 //! | `removal` | [`Removal`]: the operations that remove one clone |
 //! | `replacement` | a clone in the place of a tree, and the remains of that tree |
 
+pub(crate) mod clone_state;
+pub(crate) mod clone_tree;
 pub(crate) mod drafts;
 mod eviction;
 mod list;
-mod old_trees;
+pub(super) mod old_trees;
 mod pace;
 mod removal;
 pub(crate) mod replacement;
@@ -25,11 +27,11 @@ use pando_proto::{ClientId, Errno, Error, Ino};
 
 pub use self::eviction::check_unused;
 pub use self::list::{ClonePlace, read_clones, read_place};
-pub use self::old_trees::OldTrees;
 pub use self::pace::EndPace;
 pub use self::removal::Removal;
 pub use self::replacement::{Clearing, after_clearing, check_replaceable, check_without_remains};
 use crate::api::Context;
+pub use crate::config::OldTrees;
 pub use crate::files::data::guarded_link_error;
 use crate::operation::interrupt::{OpResult, invalid};
 use crate::store::inode::{Inode, encode};

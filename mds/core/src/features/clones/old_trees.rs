@@ -10,24 +10,12 @@ use pando_proto::{Errno, Error, Ino, SubtreeId};
 use smallvec::SmallVec;
 
 use super::drafts::check_outside_drafts;
-use super::replacement::{awaited_remains, is_remains};
 use crate::Namespace;
 use crate::api::Fetch;
+use crate::config::OldTrees;
 use crate::operation::interrupt::OpResult;
 use crate::operation::view::{MAX_DEPTH, View, filter_map_children};
-use crate::store::inode::Inode;
-
-/// The part of a subtree that may be in an old tree, by the cluster map.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum OldTrees {
-    /// The cluster has never replaced a tree.
-    #[default]
-    Nowhere,
-    /// The inode of the subtree's root shows whether that has old trees.
-    BelowRoot,
-    /// The whole subtree is in an old tree.
-    Everywhere,
-}
+use crate::store::inode::{Inode, awaited_remains, is_remains};
 
 impl Namespace {
     /// Takes from a map whether the subtree may have old trees.
@@ -45,62 +33,60 @@ impl Namespace {
     /// # Errors
     /// Records that are not in memory: fetch and install them, then ask again.
     pub fn replaced_children(&mut self) -> Result<BTreeSet<SubtreeId>, SmallVec<Fetch, 2>> {
-        filter_map_children(self, |view, child, dir| view.has_old_entries(dir).ok()?.then_some(child))
+        filter_map_children(self, |view, child, dir| has_old_entries(view, dir).ok()?.then_some(child))
     }
 }
 
-impl View<'_> {
-    /// Refuses new data in a directory of an old tree.
-    pub fn check_living(&mut self, dir: Ino) -> OpResult<()> {
-        self.refuse_old(dir, Errno::ESTALE)
-    }
+/// Refuses new data in a directory of an old tree.
+pub(crate) fn check_living(view: &mut View<'_>, dir: Ino) -> OpResult<()> {
+    refuse_old(view, dir, Errno::ESTALE)
+}
 
-    /// Refuses to make a subtree in an old tree, or in a draft. A rename may need one, and mv(1) copies the directory after EXDEV.
-    pub fn check_splittable(&mut self, dir: Ino) -> OpResult<()> {
-        self.refuse_old(dir, Errno::EXDEV)?;
-        // The first draft lets the map allow ends.
-        if self.ns.config.old_trees == OldTrees::Nowhere { Ok(()) } else { check_outside_drafts(self, dir) }
-    }
+/// Refuses to make a subtree in an old tree, or in a draft. A rename may need one, and mv(1) copies the directory after EXDEV.
+pub(crate) fn check_splittable(view: &mut View<'_>, dir: Ino) -> OpResult<()> {
+    refuse_old(view, dir, Errno::EXDEV)?;
+    // The first draft lets the map allow ends.
+    if view.ns.config.old_trees == OldTrees::Nowhere { Ok(()) } else { check_outside_drafts(view, dir) }
+}
 
-    fn refuse_old(&mut self, dir: Ino, errno: Errno) -> OpResult<()> {
-        // A log has an exclusive lease, which no old tree grants. A clearing only moves old entries.
-        if self.ctx.choices.is_some() || self.sees_old_entries {
-            return Ok(());
+fn refuse_old(view: &mut View<'_>, dir: Ino, errno: Errno) -> OpResult<()> {
+    // A log has an exclusive lease, which no old tree grants. A clearing only moves old entries.
+    if view.ctx.choices.is_some() || view.sees_old_entries {
+        return Ok(());
+    }
+    if view.ns.config.old_trees != OldTrees::Everywhere && !has_old_entries(view, dir)? {
+        return Ok(());
+    }
+    // I2: the refusal reveals the replacement.
+    view.ancestor(view.root())?;
+    let text = "a rollback or a promotion has replaced this directory: enter it again by its path";
+    Err(Error::explained(errno, text.to_owned()).into())
+}
+
+/// Refuses new data in a file whose only name is in an old tree.
+pub(crate) fn check_living_file(view: &mut View<'_>, file: &Inode) -> OpResult<()> {
+    if file.nlink == 1 { check_living(view, Ino(file.parent)) } else { Ok(()) }
+}
+
+/// Returns true if the entries of a directory belong to an old tree of the subtree's root.
+fn has_old_entries(view: &mut View<'_>, mut dir: Ino) -> OpResult<bool> {
+    if view.ns.config.old_trees == OldTrees::Nowhere {
+        return Ok(false);
+    }
+    let Some(root) = view.peek_inode(view.root())?.filter(|root| root.replaced.is_some()) else { return Ok(false) };
+    // The new tree has no entries before the end of the clearing.
+    if awaited_remains(&root).is_some() {
+        return Ok(true);
+    }
+    for _ in 0..MAX_DEPTH {
+        if dir == view.root() || !dir.is_valid() || view.foreign_root(dir).is_some() {
+            break;
         }
-        if self.ns.config.old_trees != OldTrees::Everywhere && !self.has_old_entries(dir)? {
-            return Ok(());
-        }
-        // I2: the refusal reveals the replacement.
-        self.ancestor(self.root())?;
-        let text = "a rollback or a promotion has replaced this directory: enter it again by its path";
-        Err(Error::explained(errno, text.to_owned()).into())
-    }
-
-    /// Refuses new data in a file whose only name is in an old tree.
-    pub fn check_living_file(&mut self, file: &Inode) -> OpResult<()> {
-        if file.nlink == 1 { self.check_living(Ino(file.parent)) } else { Ok(()) }
-    }
-
-    /// Returns true if the entries of a directory belong to an old tree of the subtree's root.
-    fn has_old_entries(&mut self, mut dir: Ino) -> OpResult<bool> {
-        if self.ns.config.old_trees == OldTrees::Nowhere {
-            return Ok(false);
-        }
-        let Some(root) = self.peek_inode(self.root())?.filter(|root| root.replaced.is_some()) else { return Ok(false) };
-        // The new tree has no entries before the end of the clearing.
-        if awaited_remains(&root).is_some() {
+        let Some(inode) = view.peek_inode(dir)? else { break };
+        if is_remains(&inode) {
             return Ok(true);
         }
-        for _ in 0..MAX_DEPTH {
-            if dir == self.root() || !dir.is_valid() || self.foreign_root(dir).is_some() {
-                break;
-            }
-            let Some(inode) = self.peek_inode(dir)? else { break };
-            if is_remains(&inode) {
-                return Ok(true);
-            }
-            dir = Ino(inode.parent);
-        }
-        Ok(false)
+        dir = Ino(inode.parent);
     }
+    Ok(false)
 }

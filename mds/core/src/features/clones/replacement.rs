@@ -20,33 +20,25 @@ use pando_proto::random::mix;
 use pando_proto::snapshots::number_below;
 use pando_proto::{Errno, Error, Ino, Reason, SubtreeId, is_file_name, shown};
 
+use super::clone_tree::may_discard;
 use super::drafts::{as_draft, check_own_draft};
 use crate::Namespace;
-use crate::api::Fetch;
+use crate::api::{Fetch, Purpose};
 use crate::features::excerpt::{Excerpt, Scan, for_shell};
 use crate::features::snapshots::{FillKind, Filling, add_link_salt, apply_link_rule, put_pin, without_origin};
 use crate::operation::interrupt::{OpResult, invalid};
 use crate::operation::permission::Credentials;
-use crate::operation::view::View;
-use crate::ops::clone_tree::may_discard;
+use crate::operation::view::{Unseen, View};
 use crate::ops::remove::{delete_inode_and_data, drop_directory};
-use crate::store::inode::{Dentry, Inode, is_dir, job_ctime, set_job_ctime, touch_content, unfilled};
+use crate::store::inode::{
+    Dentry, Inode, awaited_remains, is_dir, is_remains, job_ctime, set_job_ctime, touch_content, unfilled,
+};
 use crate::store::records::Key;
 
 /// The entries that are renamed at the same time.
 const PAGE_ENTRIES: usize = 128;
 /// A root with so many remains and drafts gets no further draft. No quota counts them.
 const MAX_REMAINS: u32 = 64;
-
-/// Returns true for a directory with the entries of a replaced tree, or with the draft of the next one.
-pub(crate) fn is_remains(inode: &Inode) -> bool {
-    inode.clone_state.as_ref().and_then(|state| state.end.as_ref()).is_some_and(|end| end.is_remains)
-}
-
-/// Returns the remains to which a directory still has to give its entries.
-pub(crate) fn awaited_remains(dir: &Inode) -> Option<Ino> {
-    dir.replaced.as_ref().filter(|replaced| replaced.next.is_some()).map(|replaced| Ino(replaced.last_remains))
-}
 
 /// Returns the directories between which the clearing of the root moves entries now.
 fn clearing_way(ino: Ino, root: &Inode) -> Option<(Ino, Ino)> {
@@ -68,24 +60,22 @@ pub fn after_clearing(mut dir: Inode) -> Inode {
 }
 
 /// Gives a directory the attributes and the origin of the top of another tree.
+#[rustfmt::skip]
 fn with_tree(dir: Inode, top: Inode) -> Inode {
-    let Inode { mode, uid, gid, nlink, entries, atime, mtime, ctime, birth_time, xattrs, origin, unfilled_ino, .. } =
-        top;
+    let Inode {
+        mode, uid, gid, nlink, entries, atime, mtime, ctime, birth_time, xattrs, origin, unfilled_ino, digest, job_ctime,
+        // The directory keeps its place, its history and its settings.
+        kind: _, parent: _, name: _, version: _, stamp: _, placed_at: _, received_at: _, locks: _, dead: _, orphan_of: _,
+        retention: _, other_retentions: _, owed_to: _, clone_state: _, replaced: _, first_after_promotion: _,
+        inherited_ino: _, inline_limit_plus_one: _,
+        // Only other kinds have these.
+        size: _, hole_bytes: _, device: _, link_target: _, home: _, pool: _, object_size: _, max_size: _, truncate_seq: _,
+        generation: _, spill_generation: _, inline_version: _, body_shard: _, body_vintage: _, is_being_written: _,
+        is_linkable: _, lost_parts: _, object_history: _, tag_ino: _, tag_version: _, was_linked: _, link_salt: _,
+        is_guarded_link: _,
+    } = top;
     Inode {
-        mode,
-        uid,
-        gid,
-        nlink,
-        entries,
-        atime,
-        mtime,
-        ctime,
-        birth_time,
-        xattrs,
-        origin,
-        unfilled_ino,
-        digest: top.digest,
-        job_ctime: top.job_ctime,
+        mode, uid, gid, nlink, entries, atime, mtime, ctime, birth_time, xattrs, origin, unfilled_ino, digest, job_ctime,
         ..dir
     }
 }
@@ -280,50 +270,38 @@ fn with_fewer_remains(root: &Inode) -> Inode {
     Inode { replaced, ..root.clone() }
 }
 
-/// The changes of an operation that no path shows. They leave no mark for a watched snapshot (R129).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Unseen {
-    #[default]
-    Nothing,
-    /// The operation removes something in remains.
-    Remains,
-    /// The operation removes the remains themselves. The root only counts that, and so needs no version.
-    RemainsAndRoot,
+/// Checks that a path may use an inode. The root and its remains wait for the end of a clearing.
+pub(crate) fn check_cleared(view: &mut View<'_>, inode: &Inode) -> OpResult<()> {
+    let root = view.root();
+    let has_to_wait = !view.sees_old_entries
+        && (awaited_remains(inode).is_some() || is_remains(inode) && awaited_remains(&*view.ancestor(root)?).is_some());
+    if has_to_wait { Err(view.need(Fetch::Fill(root))) } else { Ok(()) }
 }
 
-impl View<'_> {
-    /// Checks that a path may use an inode. The root and its remains wait for the end of a clearing.
-    pub fn check_cleared(&mut self, inode: &Inode) -> OpResult<()> {
-        let root = self.root();
-        let has_to_wait = !self.sees_old_entries
-            && (awaited_remains(inode).is_some()
-                || is_remains(inode) && awaited_remains(&*self.ancestor(root)?).is_some());
-        if has_to_wait { Err(self.need(Fetch::Fill(root))) } else { Ok(()) }
+/// Returns the root as users see it, if it is the target and waits for its clearing. On a full cluster, that may
+/// wait for the removal of a snapshot (I9).
+pub(crate) fn uncleared_root(view: &mut View<'_>, target: Option<&Target>) -> OpResult<Option<(Ino, Arc<Inode>)>> {
+    let root = view.root();
+    let starts_here = |base: u64| base == root.0 || base == 0 && view.ns.bounds.parent.is_none();
+    if !target.is_some_and(|target| starts_here(target.base) && target.path.iter().all(|byte| *byte == b'/')) {
+        return Ok(None);
     }
+    let inode = view.inode(root)?;
+    Ok(awaited_remains(&inode).map(|_| (root, Arc::new(after_clearing((*inode).clone())))))
+}
 
-    /// Returns the root as users see it, if it is the target and waits for its clearing. On a full cluster, that may
-    /// wait for the removal of a snapshot (I9).
-    pub fn uncleared_root(&mut self, target: Option<&Target>) -> OpResult<Option<(Ino, Arc<Inode>)>> {
-        let root = self.root();
-        let starts_here = |base: u64| base == root.0 || base == 0 && self.ns.bounds.parent.is_none();
-        if !target.is_some_and(|target| starts_here(target.base) && target.path.iter().all(|byte| *byte == b'/')) {
-            return Ok(None);
-        }
-        let inode = self.inode(root)?;
-        Ok(awaited_remains(&inode).map(|_| (root, Arc::new(after_clearing((*inode).clone())))))
+/// Lets a rename see the old entries of the root, if it is a part of the present clearing.
+pub(crate) fn admit_clearing(view: &mut View<'_>, request: &RenameRequest) -> OpResult<()> {
+    let (Some(from), Some(to)) = (&request.from, &request.to) else { return Ok(()) };
+    let is_of_rank = request.caller.is_none() && view.ctx.limits.is_none() && view.ctx.choices.is_none();
+    let root = view.root();
+    if is_of_rank && [from.base, to.base].contains(&root.0) && from.path == to.path && is_file_name(&from.path) {
+        view.sees_old_entries = clearing_way(root, &*view.ancestor(root)?) == Some((Ino(from.base), Ino(to.base)));
     }
-
-    /// Lets a rename see the old entries of the root, if it is a part of the present clearing.
-    pub fn admit_clearing(&mut self, request: &RenameRequest) -> OpResult<()> {
-        let (Some(from), Some(to)) = (&request.from, &request.to) else { return Ok(()) };
-        let is_of_rank = request.caller.is_none() && self.ctx.limits.is_none() && self.ctx.choices.is_none();
-        let root = self.root();
-        if is_of_rank && [from.base, to.base].contains(&root.0) && from.path == to.path && is_file_name(&from.path) {
-            self.sees_old_entries = clearing_way(root, &*self.ancestor(root)?) == Some((Ino(from.base), Ino(to.base)));
-        }
-        self.ns.last_run.is_clearing = self.sees_old_entries;
-        Ok(())
+    if view.sees_old_entries {
+        view.purpose = Purpose::Clearing;
     }
+    Ok(())
 }
 
 /// The renames that empty a replaced directory, or its draft.

@@ -10,6 +10,7 @@
 //! | `expirer` | [`Expirer`]: the times of passes, and the removals |
 
 mod expirer;
+pub(crate) mod ops;
 mod owner;
 mod pass;
 mod queue;
@@ -21,9 +22,6 @@ pub use self::owner::{check_place, complete_answer, new_rule};
 pub use self::pass::{Cause, Found, Pass};
 pub use self::tally::MAX_LISTED_FILES;
 pub use self::walk::{Candidate, Kept};
-
-/// The ctime of an inode may be so much too early. A longer lag leaves the true time in the inode (R165).
-pub(crate) const MAX_LAG_NANOS: i64 = 1_000_000_000;
 
 /// Operations that may run at the same time, each with its subtree.
 pub type Round = Vec<(pando_proto::SubtreeId, pando_proto::mds::operation::Op)>;

@@ -1,6 +1,6 @@
 //! The part of expiry that the owner of a subtree decides by the map.
 
-use pando_cluster_map::{ClusterMap, Feature, expiry};
+use pando_cluster_map::{ClusterMap, expiry};
 use pando_proto::mds::{ExpiredFile, Expiry, GetExpiryResponse, SetExpiryRequest};
 use pando_proto::{Epoch, Errno, Error, Ino, Reason, SubtreeId};
 
@@ -27,12 +27,7 @@ pub fn complete_answer(map: &ClusterMap, namespace: &Namespace, dir: Ino, epoch:
 ///
 /// # Errors
 /// The rule exceeds a limit.
-pub fn new_rule(
-    map: &ClusterMap,
-    present: Option<&Expiry>,
-    request: &SetExpiryRequest,
-    author: String,
-) -> Result<Option<Expiry>, Error> {
+pub fn new_rule(present: Option<&Expiry>, request: &SetExpiryRequest, author: String) -> Result<Option<Expiry>, Error> {
     let present = present.cloned().unwrap_or_default();
     let caller = request.caller.clone().unwrap_or_default();
     // With the permissions of root, the part that stays would remove more than before.

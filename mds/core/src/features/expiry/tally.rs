@@ -9,8 +9,9 @@ use std::ops::Range;
 use pando_cluster_map::MAX_STEP_NANOS;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::Candidate;
 use super::walk::Seniority;
-use super::{Candidate, MAX_LAG_NANOS};
+use crate::store::inode::MAX_LAG_NANOS;
 
 /// The files that a walk remembers (I8). A tree with no more than these loses no file that fits.
 pub const MAX_LISTED_FILES: usize = 1 << 14;

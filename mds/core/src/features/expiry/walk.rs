@@ -13,7 +13,8 @@ use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{Attr, DirEntry, Expiry, FileKind, ReaddirRequest, ReaddirResponse, Target};
 use pando_proto::{Errno, Error, Ino, SubtreeId, holds_uploads};
 
-use super::{MAX_LAG_NANOS, Results, Round};
+use super::{Results, Round};
+use crate::store::inode::MAX_LAG_NANOS;
 
 /// The directories that are listed at the same time, and the entries in one page.
 const PARALLEL_DIRS: usize = 8;

@@ -4,22 +4,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_proto::mds::{DataHome, FileKind, InodeRecord, LostParts};
-use pando_proto::{Errno, Error, Ino, MAX_INLINE_BYTES, Reason};
+use pando_proto::{Errno, Ino, MAX_INLINE_BYTES, Reason};
 
 use crate::cache::Slot;
 use crate::files::data::check_unblocked;
 use crate::operation::interrupt::{Interrupt, OpResult};
 use crate::operation::permission::Credentials;
 use crate::operation::view::View;
-use crate::store::inode::{end_kept_tag, in_objects, touch};
+use crate::store::inode::{end_kept_tag, in_objects, lost_bytes, touch};
 
 /// The attribute that has the number of lost bytes. Its removal accepts the loss. No listing shows it.
 pub const LOST_BYTES_XATTR: &[u8] = b"pando.lost_bytes";
-
-/// Returns the lost bytes of a file that is marked.
-pub fn lost_bytes(inode: &InodeRecord) -> Option<u64> {
-    inode.lost_parts.as_deref().filter(|parts| !parts.is_accepted).map(|parts| parts.bytes)
-}
 
 /// Returns true if the owner of a file has accepted all losses up to the one with this number.
 pub fn is_accepted_since(inode: &InodeRecord, loss_number: u64) -> bool {
@@ -35,11 +30,6 @@ pub fn lost_inode(kind: FileKind) -> InodeRecord {
     }
     // The kernel would not read an empty file, and so would get no error.
     InodeRecord { kind: FileKind::File as i32, mode: 0o444, nlink: 1, size: 1, home: DataHome::Inline as i32, ..inode }
-}
-
-/// Refuses the use of the content of a marked inode.
-pub(crate) fn check_whole(inode: &InodeRecord) -> Result<(), Error> {
-    if lost_bytes(inode).is_some() { Err(Error::lost_parts()) } else { Ok(()) }
 }
 
 /// Ends the mark of a file, so that its lost parts read as zeros.

@@ -10,6 +10,8 @@
 //! | `remnants` | new inodes for contents whose inode is lost |
 //! | `steps` | the effect of a step in a subtree |
 
+pub use crate::store::inode::lost_bytes;
+
 mod known;
 mod loss;
 pub(crate) mod lost_parts;
@@ -20,7 +22,7 @@ mod steps;
 
 pub use known::{KnownRecords, Wanted};
 pub use loss::{Loss, Way, WrittenBytes, is_origin_kept};
-pub use lost_parts::{LOST_BYTES_XATTR, is_accepted_since, lost_bytes, lost_inode};
+pub use lost_parts::{LOST_BYTES_XATTR, is_accepted_since, lost_inode};
 pub use places::{LOST_AND_FOUND, SubtreeRoot};
 pub use plan::{Damage, Move, Plan, PlannedStep, plan};
 pub use remnants::FoundObject;

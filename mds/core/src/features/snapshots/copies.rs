@@ -8,10 +8,10 @@ use pando_proto::random::mix;
 use pando_proto::rights::Squash;
 
 use crate::api::Limits;
-use crate::features::repair::{lost_bytes, lost_inode};
+use crate::features::repair::lost_inode;
 use crate::files::data::clear_privileges;
 use crate::operation::permission::{Credentials, EXECUTE, READ, WRITE};
-use crate::store::inode::{Inode, S_ISGID, content_id, in_objects, is_dir, is_file};
+use crate::store::inode::{Inode, S_ISGID, content_id, in_objects, is_dir, is_file, is_linked, lost_bytes};
 
 /// Returns a new inode without a name that shares the content of an inode in a snapshot. An inode that has an origin
 /// passes that on, so origins form no chains.
@@ -36,45 +36,42 @@ pub fn sharing(snapshot: u32, ino: Ino, inode: Inode) -> Inode {
         }
         None => Some(Origin { vintage: inode.body_vintage, body_shard: inode.body_shard, ..own }),
     };
-    let layout = match origin.is_some() && in_objects(&inode) {
-        true => Inode { home: inode.home, pool: inode.pool, object_size: inode.object_size, ..Inode::default() },
-        false if is_file(&inode) => Inode { home: DataHome::Inline as i32, ..Inode::default() },
-        false => Inode::default(),
+    let (home, pool, object_size) = match origin.is_some() && in_objects(&inode) {
+        true => (inode.home, inode.pool, inode.object_size),
+        false if is_file(&inode) => (DataHome::Inline as i32, 0, 0),
+        false => (0, 0, 0),
     };
     // R158: the bytes of an open file may differ from those of its former links, although its ctime is still theirs.
     let own_salt = if inode.was_linked && inode.is_being_written { mix(ino.0) } else { 0 };
     let (tag_ino, tag_version) = if is_file(&inode) { tag_of_copy(snapshot, ino, &inode) } else { (0, 0) };
-    Inode {
-        tag_ino,
-        tag_version,
-        inherited_ino: if inode.inherited_ino == 0 { ino.0 } else { inode.inherited_ino },
-        link_salt: inode.link_salt.wrapping_add(own_salt),
-        job_ctime: inode.job_ctime.clone(),
-        was_linked: inode.was_linked || super::is_linked(&inode),
-        is_guarded_link: inode.is_guarded_link,
-        kind: inode.kind,
-        mode: inode.mode,
-        uid: inode.uid,
-        gid: inode.gid,
-        nlink: if is_dir(&inode) { inode.nlink } else { 1 },
-        size: inode.size,
-        hole_bytes: inode.hole_bytes,
-        atime: inode.atime,
-        mtime: inode.mtime,
-        ctime: inode.ctime,
-        birth_time: inode.birth_time,
-        version: 1,
-        entries: inode.entries,
-        inline_limit_plus_one: inode.inline_limit_plus_one,
-        device: inode.device,
-        xattrs: inode.xattrs,
-        digest: inode.digest,
-        link_target: inode.link_target,
-        lost_parts: inode.lost_parts,
-        object_history: inode.object_history,
+    let (nlink, was_linked) = (if is_dir(&inode) { inode.nlink } else { 1 }, inode.was_linked || is_linked(&inode));
+    #[rustfmt::skip]
+    let Inode {
+        kind, mode, uid, gid, size, hole_bytes, atime, mtime, ctime, birth_time, entries, inline_limit_plus_one, device,
+        xattrs, digest, link_target, lost_parts, object_history, job_ctime, is_guarded_link, inherited_ino, link_salt,
+        // The copy gets these from above.
+        nlink: _, was_linked: _, origin: _, home: _, pool: _, object_size: _, tag_ino: _, tag_version: _,
+        // It gets a name, a history and locks of its own.
+        parent: _, name: _, version: _, stamp: _, unfilled_ino: _, placed_at: _, received_at: _, locks: _, dead: _,
+        orphan_of: _, is_linkable: _, retention: _, other_retentions: _, owed_to: _,
+        // It has neither a body nor objects yet.
+        max_size: _, truncate_seq: _, generation: _, spill_generation: _, inline_version: _, body_shard: _, body_vintage: _,
+        is_being_written: _,
+        // These concern the place of a directory, and not its contents.
+        clone_state: _, replaced: _, first_after_promotion: _,
+    } = inode;
+    #[rustfmt::skip]
+    let copy = Inode {
+        kind, mode, uid, gid, size, hole_bytes, atime, mtime, ctime, birth_time, entries, inline_limit_plus_one, device,
+        xattrs, digest, link_target, lost_parts, object_history, job_ctime, is_guarded_link,
+        nlink, was_linked, home, pool, object_size, tag_ino, tag_version,
+        inherited_ino: if inherited_ino == 0 { ino.0 } else { inherited_ino },
+        link_salt: link_salt.wrapping_add(own_salt),
         origin: origin.map(Box::new),
-        ..layout
-    }
+        version: 1,
+        ..Inode::default()
+    };
+    copy
 }
 
 /// Returns the number and the version that give the copy of a file the tag of that file (R148).
@@ -105,7 +102,7 @@ pub struct FurtherName {
 impl FurtherName {
     /// Returns the primary name of an entry of an origin, if that is in another directory.
     pub fn of(origin: &Origin, entry: &Inode) -> Option<Self> {
-        let is_elsewhere = super::is_linked(entry) && entry.parent != origin.ino;
+        let is_elsewhere = is_linked(entry) && entry.parent != origin.ino;
         is_elsewhere.then_some(Self { snapshot: origin.snapshot, primary_dir: Ino(entry.parent) })
     }
 }

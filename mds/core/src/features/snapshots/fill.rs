@@ -14,13 +14,12 @@ use pando_proto::snapshots::number_below;
 use pando_proto::{Ino, ShardId};
 
 use super::put_pin;
-use super::shown::lasting_ino;
 use crate::Namespace;
 use crate::api::{Context, Outcome};
 use crate::features::clones::replacement::end_clearing;
 use crate::operation::interrupt::{Interrupt, OpResult};
 use crate::operation::view::View;
-use crate::store::inode::{Inode, is_dir, unfilled};
+use crate::store::inode::{Inode, is_dir, lasting_ino, unfilled};
 
 /// One slice, as [`SliceRead`](super::SliceRead) has read it.
 #[derive(Debug, Default)]

@@ -14,13 +14,14 @@ use prost::Message as _;
 use super::index::{IndexRead, copy_of_entry};
 use super::places::is_limited;
 use super::slice::read_allowed;
-use super::{IndexCache, IndexedDir, Places, copy_for, removed, takers_of};
+use super::{IndexCache, Places, copy_for, removed, takers_of};
 use crate::api::Limits;
-use crate::features::excerpt::{Excerpt, collect_all, for_shell};
-use crate::operation::interrupt::{OpResult, corrupt};
+use crate::features::excerpt::{Excerpt, for_shell};
+use crate::operation::interrupt::{OpResult, collect_all, corrupt};
 use crate::operation::permission::{Credentials, EXECUTE, READ};
 use crate::ops::xattr::is_visible;
 use crate::store::inode::{Inode, content_id, is_dir, is_file, job_ctime, unfilled};
+use crate::store::records::IndexedDir;
 
 /// The entries in one answer.
 const MAX_ENTRIES: u64 = 4096;

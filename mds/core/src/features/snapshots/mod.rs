@@ -2,7 +2,8 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | this one | the records that are due, and the writers of their objects |
+//! | this one | the way into `.snapshots`, and the writers of objects |
+//! | `ops`, `lend` | the operations on snapshots; a content that one file lends to another |
 //! | `changes` | the places at which two snapshots may differ |
 //! | `copies` | the inode that a clone gets for an inode of a snapshot |
 //! | `fill` | the entries of a cloned directory, slice by slice |
@@ -18,15 +19,17 @@
 //! | `summary` | the facts about a whole tree that follow from its index |
 //! | `tree` | `.snapshots` as a tree for the resolver and the operations |
 //!
-//! `view/change.rs` stages the versions.
+//! `operation/view/change.rs` stages the versions.
 
 mod changes;
 mod copies;
 mod fill;
 mod generations;
 mod index;
+pub(crate) mod lend;
 mod listing;
 mod numbers;
+pub(crate) mod ops;
 mod places;
 mod reads;
 mod records;
@@ -35,17 +38,12 @@ mod slice;
 mod summary;
 mod tree;
 
-use std::sync::Arc;
-
 use bytes::Bytes;
-use pando_cluster_map::ClusterMap;
-use pando_cluster_map::snapshots::{SnapshotList, list_watched};
-use pando_proto::generation::{vintage_of, with_vintage};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::mds::{Attr, DataHome, Operation, PinRecord, Placement, Readers, VersionRecord};
+use pando_proto::mds::{Attr, DataHome, Operation, PinRecord, Placement};
 use pando_proto::rights::Right;
-use pando_proto::{ClientId, Errno, Error, Ino, SubtreeId};
+use pando_proto::{Errno, Error, Ino};
 
 pub use self::changes::{Changes, Scope};
 pub use self::copies::{FurtherName, copy_for, harms_of, sharing, stand_in_for_names};
@@ -53,123 +51,27 @@ pub(crate) use self::copies::{add_link_salt, apply_link_rule, entry_of, takers_o
 pub(crate) use self::fill::without_origin;
 pub use self::fill::{FillKind, Filling, NewEntry};
 pub use self::generations::{first_to_merge, max_generations};
-pub(crate) use self::index::Extent;
-pub use self::index::{
-    DERIVED_STAMP, DerivedNames, IndexCache, IndexedDir, Indexer, NamesRead, SharedBody, derive_inodes, read_head,
-};
+pub use self::index::{IndexCache, Indexer, NamesRead, SharedBody, derive_inodes, read_head};
 pub use self::listing::TreeListing;
 pub use self::numbers::{BY_NUMBER, shown_number};
+pub use self::ops::{ChangeStep, FULL, SnapshotChange, check_change, never_promoted};
 pub(crate) use self::places::Places;
-pub use self::reads::{PathRead, SourceRead, has_change_mark, origin_of_top, read_lent};
+pub use self::reads::{PathRead, SnapshotPath, SourceRead, has_change_mark, origin_of_top, read_lent};
 pub(crate) use self::records::AtSnapshot;
 pub use self::shown::ShownCache;
-pub(crate) use self::shown::lasting_ino;
 pub use self::slice::{MAX_SLICE_INODES, SliceRead};
 pub use self::summary::taker_of;
 use crate::Namespace;
-use crate::api::{Change, Write};
+use crate::api::Change;
 use crate::operation::interrupt::{Interrupt, OpResult};
 use crate::operation::view::View;
 use crate::ops::flag;
-use crate::store::inode::{Inode, encode, is_dir, is_file};
-use crate::store::records::{Key, Pin, VersionKind};
-
-/// The part of the cluster map that says which records of a subtree are due. The copy of a client has none.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Coverage {
-    /// The number of the last cut.
-    pub stamp: u32,
-    /// The highest snapshot in the cluster, or 0.
-    pub newest: u32,
-    /// The subtrees whose snapshots may read records of this one, each with the highest such snapshot.
-    pub covers: Vec<(u64, u32)>,
-    /// The watched snapshots of all subtrees, each with its subtree (R129).
-    pub watched: SnapshotList,
-    /// The root directory shows `.snapshots`.
-    pub shows_snapshots: bool,
-}
-
-/// Returns true for an inode with several names. One of them may be in any subtree (R15).
-pub fn is_linked(inode: &Inode) -> bool {
-    inode.nlink > 1 && !is_dir(inode)
-}
-
-impl Coverage {
-    /// Returns the coverage of a subtree.
-    pub fn of(map: &ClusterMap, subtree: SubtreeId) -> Self {
-        let covers: Vec<(u64, u32)> = map.covers_of(subtree).map(|(top, number)| (top.0, number)).collect();
-        // Few subtrees are their own top, and only these need the search.
-        let has_snapshots =
-            covers.iter().any(|(top, _)| *top == subtree.0) && map.snapshots_of(subtree).next_back().is_some();
-        Self {
-            stamp: map.last_cut(),
-            newest: map.all_snapshots().next_back().map_or(0, |snapshot| snapshot.number),
-            covers,
-            watched: list_watched(map),
-            shows_snapshots: has_snapshots || map.schedule_of(subtree).is_some(),
-        }
-    }
-
-    pub(crate) fn has_snapshots(&self) -> bool {
-        self.newest > 0
-    }
-
-    pub(crate) fn is_covered(&self) -> bool {
-        !self.covers.is_empty()
-    }
-
-    /// Returns true if a snapshot may read the inode as it is, so that a change has to store a version.
-    pub fn is_due(&self, inode: &Inode) -> bool {
-        self.newest > inode.stamp
-            && !inode.dead
-            && (is_linked(inode) || self.covers.iter().any(|(_, number)| *number > inode.stamp))
-    }
-
-    /// Returns the readers of an inode that is due.
-    pub(crate) fn readers_of(&self, inode: &Inode) -> Option<Readers> {
-        match self.is_due(inode) {
-            true if is_linked(inode) => Some(Readers::default()),
-            true => self.readers_above(inode.stamp),
-            false => None,
-        }
-    }
-
-    /// Returns the readers of a record of this subtree that has this stamp, if there are any.
-    pub(crate) fn readers_above(&self, stamp: u32) -> Option<Readers> {
-        let tops: Vec<u64> = self.covers.iter().filter(|(_, number)| *number > stamp).map(|(top, _)| *top).collect();
-        (!tops.is_empty()).then_some(Readers { tops })
-    }
-
-    /// Returns the watched snapshots that may read the version of a record with this stamp.
-    pub(crate) fn watching<'a>(&'a self, stamp: u32, readers: &'a Readers) -> impl Iterator<Item = u32> {
-        let may_read = |top: &u64| readers.tops.is_empty() || readers.tops.contains(top);
-        self.watched.iter().filter(move |(top, number)| *number > stamp && may_read(top)).map(|(_, number)| *number)
-    }
-
-    /// Gives a file that is due its next vintage. So each placement, purge and spill of an operation has that vintage.
-    pub(crate) fn for_change(&self, mut inode: Arc<Inode>) -> Arc<Inode> {
-        if self.is_due(&inode) && is_file(&inode) {
-            let generation = with_vintage(inode.generation, vintage_of(inode.generation) + 1);
-            Arc::make_mut(&mut inode).generation = generation;
-        }
-        inode
-    }
-}
-
-/// The facts about an operation that its outcome does not show.
-#[derive(Clone, Debug, Default)]
-pub struct LastRun {
-    /// The operation has failed because its path leads into `.snapshots` of the root. This is the rest of the path.
-    pub(crate) snapshot_path: Option<Bytes>,
-    /// The answer lets a handle write the objects of this file.
-    pub written_file: Option<Ino>,
-    /// The operation changes nothing of that file but its mark (R110).
-    pub only_marks: bool,
-    /// The operation moves an entry of a replaced tree out of the way (R130).
-    pub is_clearing: bool,
-    /// The last time at which a directory on the resolved part of its path was placed (R163).
-    pub(crate) path_time: i64,
-}
+pub use crate::store::coverage::{Coverage, leftover};
+use crate::store::inode::encode;
+pub use crate::store::inode::{DERIVED_STAMP, is_linked};
+pub use crate::store::pool_io::DerivedNames;
+pub use crate::store::records::IndexedDir;
+use crate::store::records::{Key, Pin};
 
 impl Namespace {
     /// Returns the snapshots that may read the records.
@@ -180,11 +82,6 @@ impl Namespace {
     /// Sets the snapshots that may read the records.
     pub fn set_coverage(&mut self, coverage: Coverage) {
         self.coverage = coverage;
-    }
-
-    /// Returns the facts about the operation that ran last.
-    pub fn last_run(&self) -> &LastRun {
-        &self.last_run
     }
 
     /// Returns true if a change concerns an inode that has several names before or after it.
@@ -236,17 +133,11 @@ pub(crate) fn check_way(view: &mut View<'_>, dir: Ino, has_real_entry: bool, res
     let is_by_number = number.is_some_and(|number| number <= view.ns.coverage.stamp);
     // The log of a mount may have made a real entry. That hides the names of the snapshots, but not their numbers.
     if view.ns.coverage.shows_snapshots && dir == view.root() && (is_by_number || !has_real_entry) {
-        view.ns.last_run.snapshot_path = Some(rest);
+        view.snapshot_path = Some(rest);
         return Err(read_only().into());
     }
     // With ENOENT, a listing of the last snapshot would seem to have reached its end.
     if is_by_number && !has_real_entry { Err(removed().into()) } else { Ok(()) }
-}
-
-/// Returns the record by which the sweep frees the content of an inode, as far as nothing else needs it.
-pub fn leftover(ino: Ino, inode: &Inode) -> Write {
-    let record = VersionRecord { inode: Some(inode.clone()), ..VersionRecord::default() };
-    Write { key: Key::Version(ino, VersionKind::Leftover(inode.version)), value: Some(encode(&record)) }
 }
 
 /// Returns the value of a record.
@@ -288,7 +179,7 @@ fn written_file(view: &View<'_>, op: &Op, reply: &Reply) -> Option<Ino> {
 /// Stores the version of a file that is due before a writer gets its next vintage (R105).
 pub(crate) fn keep_for_writer(view: &mut View<'_>, operation: &Operation, reply: &Reply) -> OpResult<()> {
     let Some(ino) = operation.op.as_ref().and_then(|op| written_file(view, op, reply)) else { return Ok(()) };
-    view.ns.last_run.written_file = Some(ino);
+    view.written_file = Some(ino);
     let Some(stored) = view.ns.cache.peek_inode(ino).filter(|stored| view.ns.coverage.is_due(stored)) else {
         return Ok(());
     };

@@ -22,10 +22,9 @@ use super::records::AtSnapshot;
 use super::summary::summarize;
 use super::tree::{Request, SnapshotTree};
 use super::{TreeListing, read_only, removed, sharing};
-use crate::Namespace;
 use crate::api::Limits;
-use crate::features::excerpt::{Excerpt, ReadContext, collect_all, for_shell};
-use crate::operation::interrupt::{Interrupt, OpResult, invalid};
+use crate::features::excerpt::{Excerpt, ReadContext, for_shell};
+use crate::operation::interrupt::{Interrupt, OpResult, collect_all, invalid};
 use crate::operation::permission::Credentials;
 use crate::operation::resolve::{checked_target, find};
 use crate::store::inode::{Inode, is_dir, unfilled};
@@ -61,31 +60,30 @@ pub struct PathRead {
     links: Option<Box<(SummarizeTreeResponse, LinkSearch)>>,
 }
 
-impl Namespace {
-    /// Returns the read that answers the operation which has just failed, if its path leads into `.snapshots`. Other
-    /// operations keep their error EROFS.
-    pub fn snapshot_read(&self, op: &Op, map: &Arc<ClusterMap>) -> Option<PathRead> {
-        use Op::{
-            Access, GetXattr, ListChanges, ListTree, ListXattr, ReadFile, Readdir, Readlink, Stat, SummarizeTree,
-        };
-        let reads_entry = matches!(op, Stat(_) | Access(_) | ReadFile(_) | Readlink(_) | GetXattr(_) | ListXattr(_));
-        if !reads_entry && !matches!(op, Readdir(_) | ListChanges(_) | ListTree(_) | SummarizeTree(_)) {
-            return None;
-        }
-        let path = self.last_run.snapshot_path.clone()?;
-        let root = self.config.root;
-        let request = Request { map: Arc::clone(map), subtree: self.config.subtree, root, path, skipped_to: None };
-        Some(PathRead {
-            operation: Operation { op: Some(op.clone()) },
-            dir: self.cached_inode(root)?.clone(),
-            request,
-            changes: None,
-            links: None,
-        })
-    }
+/// An operation whose path leads into `.snapshots` of the subtree's root.
+#[derive(Debug)]
+pub struct SnapshotPath {
+    pub(super) operation: Operation,
+    pub(super) subtree: SubtreeId,
+    pub(super) root: Ino,
+    /// The inode of that root.
+    pub(super) dir: InodeRecord,
+    /// The path after `.snapshots`.
+    pub(super) path: Bytes,
 }
 
 impl PathRead {
+    /// Begins the read. All its names are looked up in this map.
+    pub fn new(SnapshotPath { operation, subtree, root, dir, path }: SnapshotPath, map: Arc<ClusterMap>) -> Self {
+        Self {
+            operation,
+            dir,
+            request: Request { map, subtree, root, path, skipped_to: None },
+            changes: None,
+            links: None,
+        }
+    }
+
     /// Returns the answer, or `None` if records are missing.
     ///
     /// # Errors

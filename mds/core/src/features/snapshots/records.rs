@@ -12,9 +12,9 @@ use pando_proto::Ino;
 use pando_proto::mds::{DentryRecord, FileKind, NameVersionRecord, VersionRecord};
 
 use crate::features::clones::after_clearing;
-use crate::features::excerpt::{Excerpt, Scan, collect_all, decode_copy};
+use crate::features::excerpt::{Excerpt, Scan, decode_copy};
 use crate::features::repair::lost_inode;
-use crate::operation::interrupt::OpResult;
+use crate::operation::interrupt::{OpResult, collect_all};
 use crate::store::inode::Inode;
 use crate::store::pipeline::redo::decode_record;
 use crate::store::records::Key;

@@ -11,7 +11,7 @@ use pando_proto::snapshots::number_below;
 use rustc_hash::FxBuildHasher;
 
 use super::{FurtherName, entry_of, sharing, shown_number};
-use crate::store::inode::{Dentry, attr, cost, encode, is_dir};
+use crate::store::inode::{Dentry, attr, cost, encode, is_dir, lasting_ino};
 
 /// The inodes in the cache of a rank, and the memory of each one at most (I8).
 const CACHED_INODES: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
@@ -57,11 +57,6 @@ pub(super) struct Shown {
     has_foreign_entries: bool,
     /// Set if a credential needs the right to another directory for the inode.
     pub further_name: Option<FurtherName>,
-}
-
-/// Returns the number that an inode has in all snapshots. An entry of a clone keeps the one from before its fill.
-pub(crate) fn lasting_ino(ino: Ino, inode: &InodeRecord) -> Ino {
-    if inode.unfilled_ino == 0 { ino } else { Ino(inode.unfilled_ino) }
 }
 
 impl Shown {

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
 use pando_proto::mds::Origin;
 use pando_proto::{Error, Ino};
 use prost::Message as _;
@@ -12,12 +12,12 @@ use prost::Message as _;
 use super::index::{DerivedDir, IndexRead, admits};
 use super::records::{AtSnapshot, Entry};
 use super::{
-    FillKind, Filling, FurtherName, IndexCache, IndexedDir, NewEntry, Places, copy_for, entry_of, sharing,
-    stand_in_for_names,
+    FillKind, Filling, FurtherName, IndexCache, NewEntry, Places, copy_for, entry_of, sharing, stand_in_for_names,
 };
-use crate::features::excerpt::{Excerpt, collect_all, for_shell};
-use crate::operation::interrupt::OpResult;
+use crate::features::excerpt::{Excerpt, for_shell};
+use crate::operation::interrupt::{OpResult, collect_all};
 use crate::store::inode::{Inode, unfilled};
+use crate::store::records::IndexedDir;
 
 /// Inodes in one slice. One turn of the actor commits them (R27).
 pub const MAX_SLICE_INODES: usize = 512;

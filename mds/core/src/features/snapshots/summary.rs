@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use pando_proto::mds::{IndexHead, SummarizeTreeRequest, SummarizeTreeResponse, Taker};
 
 use super::generations::add_copy_costs;
-use super::{IndexedDir, copy_for, harms_of};
+use super::{copy_for, harms_of};
 use crate::features::excerpt::ReadContext;
 use crate::operation::interrupt::OpResult;
 use crate::operation::permission::{Credentials, EXECUTE, READ};
 use crate::store::inode::{Inode, unfilled};
+use crate::store::records::IndexedDir;
 
 /// Returns the maker of the clone that a request asks about.
 pub fn taker_of(request: &SummarizeTreeRequest) -> Taker {

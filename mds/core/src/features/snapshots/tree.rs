@@ -17,13 +17,12 @@ use super::records::AtSnapshot;
 use super::shown::Shown;
 use super::{Places, read_only, unknown};
 use crate::cache::names::Page;
-use crate::features::excerpt::{Excerpt, ReadContext, collect_all};
-use crate::features::repair::lost_bytes;
+use crate::features::excerpt::{Excerpt, ReadContext};
 use crate::files::object_history::sparse_objects;
-use crate::operation::interrupt::{Interrupt, OpResult};
+use crate::operation::interrupt::{Interrupt, OpResult, collect_all};
 use crate::operation::permission::{Credentials, READ, WRITE};
 use crate::operation::resolve::{RemainingPath, Tree};
-use crate::store::inode::{Dentry, Inode, is_dir};
+use crate::store::inode::{Dentry, Inode, is_dir, lost_bytes};
 use crate::store::pipeline::redo::decode_record;
 use crate::store::records::Key;
 

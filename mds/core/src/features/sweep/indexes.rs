@@ -6,8 +6,7 @@ use pando_cluster_map::ClusterMap;
 use pando_proto::{Ino, ShardId};
 
 use super::{Batch, Page, Scan};
-use crate::features::snapshots::IndexedDir;
-use crate::store::records::Key;
+use crate::store::records::{IndexedDir, Key};
 
 /// Records in a page of an index that has ended.
 const PAGE_RECORDS: usize = 256;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Feature, MAX_STEP_NANOS};
+use pando_cluster_map::{ClusterMap, MAX_STEP_NANOS};
 use pando_proto::mon::{RemoveSnapshots, Snapshot};
 use pando_proto::{Errno, Error, SubtreeId};
 

@@ -15,8 +15,9 @@ use pando_proto::random::mix;
 use pando_proto::{Error, Ino};
 use rustc_hash::FxHashSet;
 
-use crate::features::excerpt::{Excerpt, collect_all, for_shell};
+use crate::features::excerpt::{Excerpt, for_shell};
 use crate::features::snapshots::AtSnapshot;
+use crate::operation::interrupt::collect_all;
 use crate::store::records::Pin;
 
 /// The inodes and pins that one trace may hold. Each takes about 12 bytes, and a directory about 50 (I8).

@@ -12,9 +12,9 @@ use pando_proto::{Ino, ShardId, SubtreeId};
 
 use super::ages::Ages;
 use super::{Page, Plan, Step};
-use crate::features::snapshots::leftover;
 use crate::features::trash::retentions_of;
 use crate::inline::placement::stored_body;
+use crate::store::coverage::leftover;
 use crate::store::inode::{Inode, encode, in_objects};
 use crate::store::pipeline::redo::decode_record;
 use crate::store::records::Key;

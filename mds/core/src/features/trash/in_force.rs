@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
 use pando_proto::SubtreeId;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::Retention;
 
-use super::Keeping;
+use crate::api::Keeping;
 
 /// The part of the map that says how a subtree keeps deletions.
 #[derive(Clone, Debug)]

@@ -5,19 +5,19 @@
 
 mod entries;
 mod in_force;
+pub(crate) mod ops;
 mod read;
 mod retentions;
 
-use std::sync::Arc;
-
 use bytes::Bytes;
+use pando_proto::Ino;
 use pando_proto::mds::{RemovalManner, RemovedNameRecord, Remover, Retention, SavedInodeRecord};
-use pando_proto::{Ino, SubtreeId};
 
 pub use self::in_force::Trash;
 pub use self::read::{PassedWays, TrashRead};
 pub(crate) use self::retentions::extend_retention;
 pub use self::retentions::retentions_of;
+pub use crate::api::Keeping;
 use crate::files::data::check_writable;
 use crate::operation::interrupt::OpResult;
 use crate::operation::view::View;
@@ -26,19 +26,6 @@ use crate::store::records::Key;
 
 /// Bytes of the name of a program that a record keeps. Linux has no more for a process.
 const MAX_PROGRAM_BYTES: usize = 16;
-
-/// The way in which a subtree keeps the deletions of one moment.
-#[derive(Clone, Debug)]
-pub struct Keeping {
-    /// The time by the clock of the rank. An entry of a log has the time of its client instead.
-    pub now: i64,
-    /// The retention of a name that is removed now. `None` if no trash covers the subtree.
-    pub retention: Option<Retention>,
-    /// The nearest subtree at or above this one that cannot be merged.
-    pub fixed_subtree: SubtreeId,
-    /// This subtree, and those above it.
-    pub subtrees: Arc<[u64]>,
-}
 
 /// Returns the retention of a name that the running operation removes.
 pub(crate) fn retention(view: &View<'_>) -> Option<Retention> {

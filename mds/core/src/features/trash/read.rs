@@ -13,8 +13,8 @@ use prost::Message as _;
 use rustc_hash::FxBuildHasher;
 
 use super::entries::{FoundInode, Reader};
-use crate::features::excerpt::{ReadContext, Scan, collect_all, for_shell};
-use crate::operation::interrupt::OpResult;
+use crate::features::excerpt::{ReadContext, Scan, for_shell};
+use crate::operation::interrupt::{OpResult, collect_all};
 use crate::store::inode::{in_objects, is_file};
 use crate::store::pipeline::redo::decode_record;
 use crate::store::records::Key;
@@ -91,7 +91,7 @@ impl TrashRead {
             let expired_until = self.now.saturating_sub(i64::try_from(time.as_nanos()).unwrap_or(i64::MAX));
             expired_until.max(dropped_until(map, trash))
         });
-        Ok(ReadTrashResponse { ino: self.dir.0, entries, next_after, complete_since, moved_at: self.moved_at })
+        Ok(ReadTrashResponse { ino: self.dir.0, entries, next_after, complete_since })
     }
 
     /// Checks the way through the removed directories of the request, and returns the last one.

@@ -3,7 +3,6 @@
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{Retention, Retentions};
 
-use super::Keeping;
 use crate::store::inode::Inode;
 
 /// Retentions that an inode has beside its last one (I8).

@@ -15,6 +15,7 @@
 //! | `walk` | its slice of the walk |
 
 mod changes;
+pub(crate) mod ops;
 mod quotas;
 mod read;
 mod room;
@@ -33,7 +34,6 @@ use rustc_hash::FxHashMap;
 use self::changes::Changes;
 pub use self::quotas::{check_promoted_size, file_of_refused_report, limits_promotions};
 pub use self::read::{UsageRead, read_borders};
-pub(crate) use self::room::unnamed_size;
 pub use self::room::{Growth, Room};
 pub use self::step::StepOutcome;
 use self::walk::Walk;

@@ -1,6 +1,6 @@
 //! The checks of the quotas in force in a subtree (R97).
 
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::{DraftKind, IndexHead, ReachedLimits};

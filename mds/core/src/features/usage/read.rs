@@ -11,9 +11,9 @@ use pando_proto::mds::{
 use pando_proto::{Epoch, Error, Ino, MAX_NAME_BYTES, SubtreeId};
 
 use super::Border;
-use crate::features::excerpt::{Excerpt, ReadContext, Scan, collect_all, for_shell};
+use crate::features::excerpt::{Excerpt, ReadContext, Scan, for_shell};
 use crate::features::sweep::Holdings;
-use crate::operation::interrupt::OpResult;
+use crate::operation::interrupt::{OpResult, collect_all};
 use crate::operation::permission::{Credentials, EXECUTE, READ};
 use crate::store::pipeline::redo::decode_record;
 use crate::store::records::Key;

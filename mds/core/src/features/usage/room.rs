@@ -9,7 +9,7 @@ use crate::Namespace;
 use crate::api::{Change, Context};
 use crate::files::data::truncate_unreported_grant;
 use crate::operation::view::View;
-use crate::store::inode::{Inode, counted_size, in_objects, touch_content};
+use crate::store::inode::{counted_size, in_objects, touch_content};
 
 /// The usage that an operation adds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -99,11 +99,6 @@ impl Room {
             self.exceeded.filter(|_| growth.fills_holes)
         }
     }
-}
-
-/// Returns the bytes of a file that count for the limit of files without a name.
-pub(crate) fn unnamed_size(inode: &Inode) -> u64 {
-    if inode.dead { counted_size(inode) } else { 0 }
 }
 
 impl Namespace {

@@ -15,12 +15,11 @@ use super::changes::{Changes, Difference};
 use super::walk::Slice;
 use crate::Namespace;
 use crate::api::{BatchId, Context, Fetch, Reads, Write};
-use crate::features::snapshots::IndexedDir;
 use crate::operation::interrupt::{Interrupt, OpResult, corrupt};
 use crate::operation::view::View;
 use crate::store::inode::{Inode, encode, unfilled};
 use crate::store::pipeline::redo::decode_record;
-use crate::store::records::Key;
+use crate::store::records::{IndexedDir, Key};
 
 /// Differences that one step applies, and also names (R27).
 const MAX_CHANGES: usize = 512;

@@ -19,12 +19,9 @@ fn change() -> Access {
     Access { changed: [DIR][..].into(), ..read() }
 }
 
-/// Returns a table in which all sessions take turns, and A has just got a lease.
+/// Returns a table in which A has just got a lease.
 fn with_turn_of_a(exclusive: bool) -> LeaseTable {
     let mut table = LeaseTable::default();
-    for client in 1..20 {
-        table.set_takes_turns(ClientId(client), true);
-    }
     table.grant(A, DIR, exclusive, NOW);
     table
 }
@@ -36,24 +33,10 @@ fn r29_a_change_ends_all_leases_and_delays_new_ones() {
     assert_eq!(table.conflicts(B, &read(), NOW), []);
     assert_eq!(table.conflicts(B, &change(), NOW), [conflict(A, false), conflict(B, false)]);
     assert!(table.remove(A, DIR) && table.remove(B, DIR));
-    assert_eq!(table.request(A, DIR, false, NOW + SHORT_BACKOFF), Denied);
-    assert_eq!(table.request(A, DIR, false, NOW + LONG_BACKOFF), Recall(vec![]));
-    table.forget_backoffs(NOW + LONG_BACKOFF);
+    assert_eq!(table.request(A, DIR, false, NOW), Denied);
+    assert_eq!(table.request(A, DIR, false, NOW + SHORT_BACKOFF), Recall(vec![]));
+    table.forget_backoffs(NOW + SHORT_BACKOFF);
     assert_eq!(table.bytes(), 0);
-}
-
-#[test]
-fn r39_a_reader_downgrades_an_exclusive_lease_and_the_writer_gets_it_back() {
-    let mut table = LeaseTable::default();
-    table.grant(A, DIR, true, NOW);
-    assert_eq!(table.request(B, DIR, false, NOW), Recall(vec![conflict(A, true)]));
-    [A, B].into_iter().for_each(|holder| table.insert(holder, DIR, false));
-    assert_eq!((table.exclusive_count(A), table.request(A, DIR, true, NOW)), (0, Denied));
-    let later = NOW + SHORT_BACKOFF;
-    assert_eq!(table.request(A, DIR, true, later), Recall(vec![conflict(B, false)]));
-    table.remove(B, DIR);
-    assert_eq!(table.request(B, DIR, false, later), Denied);
-    assert_eq!(table.request(A, DIR, true, later), Recall(vec![]));
 }
 
 #[test]

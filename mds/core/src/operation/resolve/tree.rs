@@ -12,13 +12,12 @@ use pando_proto::{Errno, Ino, MAX_PATH_BYTES, SubtreeId};
 use super::{RemainingPath, local_inode, remainder, remote_owner};
 use crate::api::Crossing;
 use crate::cache::names::Page;
-use crate::features::repair::lost_parts::check_whole;
-use crate::features::snapshots::check_way;
+use crate::features::hooks::{MAX_READ_DEPTH, check_cleared, check_way};
 use crate::files::data::check_readable;
 use crate::operation::interrupt::{Interrupt, OpResult, invalid};
 use crate::operation::permission::Credentials;
 use crate::operation::view::View;
-use crate::store::inode::{self, Dentry, Inode};
+use crate::store::inode::{self, Dentry, Inode, check_whole};
 
 /// See the [module](self). Each method may stop with missing records. `rest` is the part of the path that follows.
 pub(crate) trait Tree {
@@ -79,7 +78,7 @@ pub(crate) fn checked_target(target: Option<&Target>) -> OpResult<&Target> {
         let depth = path.split(|byte| *byte == b'/').count();
         target.in_snapshot().is_some()
             && path.len() <= pando_proto::snapshots::MAX_PATH_BYTES
-            && depth <= crate::features::excerpt::MAX_DEPTH
+            && depth <= MAX_READ_DEPTH
     };
     if path.len() > MAX_PATH_BYTES && !fits_snapshot() {
         return Err(Errno::ENAMETOOLONG.into());
@@ -102,7 +101,7 @@ pub(crate) fn cross(
     is_plain: bool,
 ) -> Interrupt {
     let consumed = if is_plain && rest.len() == 1 { rest[0].1 as u32 } else { 0 };
-    let path_time = view.ns.last_run.path_time;
+    let path_time = view.path_time;
     view.crossings.push(Crossing { target: view.target, subtree, base, path: remainder(rest), consumed, path_time });
     Interrupt::Cross
 }
@@ -110,7 +109,7 @@ pub(crate) fn cross(
 impl Tree for View<'_> {
     fn start(&mut self, target: Option<&Target>) -> OpResult<(Ino, Bytes)> {
         let Target { base, path } = checked_target(target)?;
-        self.ns.last_run.path_time = 0;
+        self.path_time = 0;
         let base = match *base {
             0 if self.ns.bounds.parent.is_some() => Ino::ROOT,
             0 => self.root(),
@@ -127,17 +126,17 @@ impl Tree for View<'_> {
     }
 
     fn path_time(&mut self) -> &mut i64 {
-        &mut self.ns.last_run.path_time
+        &mut self.path_time
     }
 
     fn inode(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {
         let inode = View::inode(self, ino)?;
-        self.check_cleared(&inode).map(|()| inode)
+        check_cleared(self, &inode).map(|()| inode)
     }
 
     fn child(&mut self, ino: Ino) -> OpResult<Arc<Inode>> {
         let inode = View::child(self, ino)?;
-        self.check_cleared(&inode).map(|()| inode)
+        check_cleared(self, &inode).map(|()| inode)
     }
 
     fn check(&self, who: Credentials<'_>, inode: &Inode, mask: u32) -> OpResult<()> {
@@ -194,7 +193,7 @@ impl Tree for View<'_> {
 
     fn check_content(&self, ino: Ino, inode: &Inode) -> OpResult<()> {
         check_readable(self, ino)?;
-        check_whole(inode)
+        Ok(check_whole(inode)?)
     }
 
     fn body(&mut self, ino: Ino, inode: &Inode) -> OpResult<Bytes> {

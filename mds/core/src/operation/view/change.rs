@@ -13,13 +13,11 @@ use super::{View, split_link};
 use crate::api::{Change, Write};
 use crate::cache::delta::CacheDelta;
 use crate::cache::names::State;
-use crate::features::clones;
-use crate::features::clones::replacement::Unseen;
-use crate::features::expiry::MAX_LAG_NANOS;
-use crate::features::repair::lost_bytes;
-use crate::features::snapshots::{Coverage, is_linked, leftover};
+use crate::features::hooks::{changed_records, follow_rename, is_renamed};
 use crate::inline::placement::stored_body;
-use crate::store::inode::{self, Inode, encode, is_file};
+use crate::operation::view::Unseen;
+use crate::store::coverage::{Coverage, leftover};
+use crate::store::inode::{self, Inode, MAX_LAG_NANOS, encode, is_file, is_linked, lost_bytes};
 use crate::store::records::{FORMAT, Key, VersionKind};
 
 /// Stages the mark of each watched snapshot that may read the version of an inode (R129). A change of a name also changes
@@ -143,12 +141,12 @@ impl View<'_> {
     /// Stages the records by which the clones, and their ends, are found. A rename cancels an end (R128).
     fn keep_clone_records(&mut self, memory: &mut CacheDelta) {
         for staged in memory.inodes.iter_mut().filter(|staged| staged.inode.as_deref().is_none_or(inode::is_dir)) {
-            if let Some(inode) = staged.inode.as_mut().filter(|inode| clones::is_renamed(inode)) {
-                clones::follow_rename(Arc::make_mut(inode));
+            if let Some(inode) = staged.inode.as_mut().filter(|inode| is_renamed(inode)) {
+                follow_rename(Arc::make_mut(inode));
             }
             let is_foreign = memory.arrived.contains(&staged.ino);
             let before = self.ns.cache.peek_stored(staged.ino).filter(|_| !is_foreign);
-            self.records.extend(clones::changed_records(staged.ino, before, staged.inode.as_deref(), is_foreign));
+            self.records.extend(changed_records(staged.ino, before, staged.inode.as_deref(), is_foreign));
         }
     }
 
@@ -208,9 +206,16 @@ impl View<'_> {
         self.keep_versions(&mut memory);
         // The bodies come first, because their inodes say where they go.
         let bodies = self.place_bodies(&mut memory);
+        if cfg!(debug_assertions) {
+            for (ino, inode) in memory.inodes.iter().filter_map(|staged| Some((staged.ino, staged.inode.as_deref()?))) {
+                // A damaged record may have broken a rule before.
+                let was_sound = || self.ns.cache.peek_inode(ino).and_then(inode::broken_rule).is_none();
+                assert_eq!(inode::broken_rule(inode).filter(|_rule| was_sound()), None, "{inode:?}");
+            }
+        }
         let records = std::mem::take(&mut self.records);
         let writes = if self.ns.config.stores_records { writes_of(&memory, bodies, records) } else { Vec::new() };
-        Some(Change { writes, memory, follow_up: std::mem::take(&mut self.follow_up) })
+        Some(Change { writes, memory, follow_up: std::mem::take(&mut self.follow_up), purpose: self.purpose })
     }
 }
 

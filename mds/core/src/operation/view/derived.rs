@@ -16,9 +16,8 @@ use super::{MAX_DEPTH, View};
 use crate::Namespace;
 use crate::api::Fetch;
 use crate::cache::delta::CacheDelta;
-use crate::features::snapshots::lasting_ino;
 use crate::operation::interrupt::OpResult;
-use crate::store::inode::{Inode, encode, is_derived, range_of, unfilled};
+use crate::store::inode::{Inode, encode, is_derived, lasting_ino, range_of, unfilled};
 use crate::store::records::Key;
 use crate::subtree::cross_subtree::types::CrossSubtreeOp;
 
@@ -205,7 +204,7 @@ mod tests {
     use pando_proto::mds::FileKind;
 
     use super::*;
-    use crate::features::snapshots::DERIVED_STAMP;
+    use crate::store::inode::DERIVED_STAMP;
     use crate::store::inode::decode_inode;
 
     #[test]

@@ -10,9 +10,8 @@ use smallvec::SmallVec;
 
 use super::{LINKS_PAGE, View, split_link};
 use crate::api::Fetch;
-use crate::features::snapshots::is_linked;
 use crate::operation::interrupt::{Interrupt, OpResult};
-use crate::store::inode::Inode;
+use crate::store::inode::{Inode, is_linked};
 
 /// A file with more names counts as read by all snapshots, because the search would delay its change too long.
 const MAX_SEARCHED_NAMES: u32 = 256;

@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use super::types::{Holders, all_insertions, all_removals, transfers_inode};
 use crate::Namespace;
 use crate::api::{Change, Context, Outcome, Write};
-use crate::features::trash::{extend_retention, keep_foreign_name};
+use crate::features::hooks::{extend_retention, keep_foreign_name};
 use crate::files::handles::{Handle, HandleChange};
 use crate::operation::interrupt::{OpResult, corrupt};
 use crate::operation::view::View;
@@ -37,7 +37,7 @@ impl Namespace {
     /// The `x/` record, which preserves the transaction over a restart.
     pub fn store_transaction(&self, record: &TransactionRecord) -> Change {
         let writes = vec![Write { key: self.key_of(record), value: Some(encode(record)) }];
-        Change { writes, memory: Box::default(), follow_up: Vec::new() }
+        Change { writes, ..Change::default() }
     }
 
     fn key_of(&self, record: &TransactionRecord) -> Key {

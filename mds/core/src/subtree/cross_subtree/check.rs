@@ -11,6 +11,7 @@ use super::types::{
 };
 use crate::Namespace;
 use crate::api::Context;
+use crate::features::hooks::check_living;
 use crate::files::data::check_unblocked;
 use crate::operation::interrupt::{Interrupt, OpResult, corrupt};
 use crate::operation::permission::{Credentials, EXECUTE, WRITE};
@@ -101,7 +102,7 @@ fn check_name(
     if entry.dir_inode.dead || missing || mode == InsertMode::Link && entry.slash {
         return Err(Errno::ENOENT.into());
     }
-    view.check_living(entry.dir)?;
+    check_living(view, entry.dir)?;
     check_refusal(op, CheckStage::Name)?;
     let kind = FileKind::try_from(insertion.kind).unwrap_or(FileKind::Unspecified);
     let last = if mode == InsertMode::Exchange { entry.found.map(|found| found.kind) } else { Some(kind) };

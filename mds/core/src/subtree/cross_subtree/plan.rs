@@ -15,6 +15,7 @@ use super::types::{
     CheckStage, CrossSubtreeOp, Crossing, Directory, InsertMode, Refusal, RemoteLinkChange, RemoteName, link_change,
     name_and_slash,
 };
+use crate::features::hooks::retention;
 use crate::files::data::check_unblocked;
 use crate::operation::interrupt::{Interrupt, OpResult};
 use crate::operation::permission::{Credentials, WRITE};
@@ -259,7 +260,7 @@ pub(crate) fn unlink(
 /// Returns the change for the owner of an inode, when a name of it in this subtree is deleted.
 pub(crate) fn deleted_link(view: &View<'_>, entry: &Entry, dentry: Dentry, subtree: SubtreeId) -> RemoteLinkChange {
     let change = link_change(dentry.ino, Some((entry.dir, &entry.name)), None);
-    RemoteLinkChange { subtree, change: LinkChange { retention: crate::features::trash::retention(view), ..change } }
+    RemoteLinkChange { subtree, change: LinkChange { retention: retention(view), ..change } }
 }
 
 /// Plans a new name in another subtree for an inode of this subtree.

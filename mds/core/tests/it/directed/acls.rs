@@ -4,7 +4,6 @@ use bytes::Bytes;
 use pando_proto::Errno;
 use pando_proto::acl::{Acl, Entry, Tag};
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::*;
 
 use super::{Shell, chmod, set_xattr, user};
@@ -204,22 +203,6 @@ fn r101_only_the_owner_sets_an_acl_and_only_where_it_has_a_meaning() {
     shell.context.refuses_acls = true;
     assert_eq!(shell.refusal(set_xattr("d", ACCESS, &valid)), Some(Errno::EOPNOTSUPP));
     assert_eq!(permissions_of(&mut shell, "d"), expected(0o777, "", ""));
-}
-
-#[test]
-fn r101_an_old_session_sees_no_names_of_acls() {
-    let mut shell = owned(0o777);
-    shell.ok(set_xattr("d", "user.note", b"text"));
-    for name in [ACCESS, DEFAULT] {
-        shell.ok(set_xattr("d", name, &acl("u::7 g::7 m::7 o::7")));
-    }
-    for (is_old_client, names) in [(false, &[ACCESS, DEFAULT, "user.note"][..]), (true, &["user.note"])] {
-        shell.context.is_old_client = is_old_client;
-        let list = Op::ListXattr(ListXattrRequest { target: at("d"), ..Default::default() });
-        let Reply::ListXattr(mut reply) = shell.ok(list) else { panic!("wrong reply") };
-        reply.names.sort();
-        assert_eq!(reply.names, names);
-    }
 }
 
 #[test]

@@ -87,13 +87,10 @@ fn r107_a_real_entry_hides_the_names_of_snapshots_but_not_their_numbers() {
 }
 
 #[test]
-fn r107_an_old_session_and_a_user_outside_the_directory_reach_no_snapshot() {
+fn r107_a_user_outside_the_directory_reaches_no_snapshot() {
     let mut shell = Shell::new();
     shell.take_snapshot();
-    for (is_old_client, refusal) in [(true, Some(Errno::ENOENT)), (false, None)] {
-        shell.context.is_old_client = is_old_client;
-        assert_eq!([".snapshots/s1", ".snapshots/@1"].map(|path| shell.refusal(stat(path))), [refusal; 2]);
-    }
+    assert_eq!([".snapshots/s1", ".snapshots/@1"].map(|path| shell.refusal(stat(path))), [None; 2]);
     shell.ok(chmod("", 0o776));
     assert_eq!(shell.refusal(by(user(1), stat(".snapshots/s1"))), Some(Errno::EACCES));
 }
@@ -116,14 +113,15 @@ fn r105_each_request_about_a_directory_needs_its_own_permission() {
         shell.give(path, 1, 1, mode);
         let usage = GetUsageRequest { caller: user(uid), target: at(path), ..Default::default() };
         let trash = ReadTrashRequest { caller: user(uid), target: at(path), ..Default::default() };
+        let change = Some(pando_proto::mds::change_snapshot_request::Change::Remove("s".into()));
         let ops = [
-            Op::ChangeSnapshot(ChangeSnapshotRequest { caller: user(uid), target: at(path), ..Default::default() }),
+            Op::ChangeSnapshot(ChangeSnapshotRequest { caller: user(uid), target: at(path), change, is_forced: false }),
             Op::ListSnapshots(ListSnapshotsRequest { caller: user(uid), target: at(path) }),
             Op::GetUsage(usage.clone()),
             Op::GetUsage(GetUsageRequest { only_quotas: true, ..usage }),
             Op::ReadTrash(trash.clone()),
             Op::ReadTrash(ReadTrashRequest { name: "name".into(), ..trash }),
         ];
-        assert_eq!(ops.map(|op| shell.refusal(op)), expected, "{path} {uid} {mode:o}");
+        assert_eq!(ops.map(|op| shell.begin(op).err()), expected, "{path} {uid} {mode:o}");
     }
 }

@@ -1,10 +1,10 @@
 //! Pages, limits and permissions of the reads of a trash (R99, R116).
 
 use pando_cluster_map::Command;
-use pando_mds_core::trash::{PassedWays, TrashRead, retentions_of};
+use pando_mds_core::api::Task;
+use pando_mds_core::trash::{PassedWays, retentions_of};
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::*;
 use pando_proto::mon::SetTrashRequest;
 use pando_proto::{Errno, Ino};
@@ -25,14 +25,7 @@ impl Shell {
     }
 
     fn read_trash(&mut self, request: ReadTrashRequest, ways: &mut PassedWays) -> Result<ReadTrashResponse, Errno> {
-        let Reply::ReadTrash(start) = self.run(Op::ReadTrash(request.clone()))? else { panic!("wrong reply") };
-        let read = TrashRead {
-            request,
-            dir: Ino(start.ino),
-            subtree: ROOT_SUBTREE,
-            now: self.context.now,
-            moved_at: start.moved_at,
-        };
+        let Err(Task::ReadTrash(read)) = self.begin(Op::ReadTrash(request))? else { panic!("no read") };
         self.read(|context| read.run(context, ways)).map_err(|error| error.errno)
     }
 
@@ -109,7 +102,7 @@ fn r99_a_request_beyond_the_limits_is_invalid() {
         (ReadTrashRequest { below: vec![TrashKey { ino: 0, ..key.clone() }], ..of_root(0) }, Some(Errno::EINVAL)),
         (ReadTrashRequest { contents: vec![TrashKey { ino: 0, ..key }], ..of_root(0) }, Some(Errno::EINVAL)),
     ] {
-        assert_eq!(shell.refusal(Op::ReadTrash(request)), refusal);
+        assert_eq!(shell.begin(Op::ReadTrash(request)).err(), refusal);
     }
 }
 

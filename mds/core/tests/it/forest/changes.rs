@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_mds_core::api::{Context, Outcome};
 use pando_mds_core::excerpt::{Excerpt, ReadContext};
 use pando_mds_core::snapshots::{Changes, PathRead, Scope, ShownCache};
 use pando_proto::mds::operation::Op;
@@ -53,9 +52,7 @@ impl Forest {
     pub fn begin_slow_changes(&mut self, later: u32) {
         let Some(numbers) = self.pairs_of_snapshots().into_iter().rfind(|pair| pair[1] == later) else { return };
         let (subtree, op) = self.request_for(numbers);
-        let served = self.at(subtree);
-        if let Outcome::Done(_) = served.ns.apply(&Operation { op: Some(op.clone()) }, &Context::default()) {
-            let read = served.ns.snapshot_read(&op, &served.map).unwrap();
+        if let Some(read) = self.begin_read(subtree, op) {
             self.snapshots.slow_changes.get_or_insert(SlowChanges { numbers, read, excerpt: Excerpt::default() });
         }
     }

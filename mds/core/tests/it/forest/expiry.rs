@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use pando_cluster_map::expiry::spared_below;
 use pando_cluster_map::{Command, NoteTime};
-use pando_mds_core::expiry::{Expirer, MAX_LISTED_FILES, Pass, Slots, check_place, complete_answer, new_rule};
+use pando_mds_core::expiry::{Expirer, MAX_LISTED_FILES, Pass, Slots, check_place, new_rule};
 use pando_mds_core::sweep::Moment;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::*;
 use pando_proto::mon::StoreExpiryRequest;
-use pando_proto::{Epoch, Error, Ino, SubtreeId};
+use pando_proto::{Error, Ino, SubtreeId};
 
 use super::random::{Step, planted};
 use super::reads::text;
@@ -268,15 +268,7 @@ impl Forest {
             self.note_removed_names();
             self.note_renamed_clones();
         }
-        Ok(match reply {
-            Reply::GetExpiry(found) => {
-                // The mark has to change with each new owner, which a real epoch does.
-                let served = &self.served[&subtree];
-                let epoch = Epoch(served.next_batch ^ self.cluster.epoch.0 << 32);
-                Reply::GetExpiry(complete_answer(&self.cluster, &served.ns, Ino(found.ino), epoch, self.now))
-            }
-            other => other,
-        })
+        Ok(reply)
     }
 
     /// Returns the subtree whose rule is in force for a path.
@@ -447,12 +439,11 @@ fn r164_all_names_of_a_file_go_before_a_younger_one() {
 
 #[test]
 fn r164_root_leaves_a_rule_to_its_user_while_a_part_of_it_stays() {
-    let map = planted(64 << 20).cluster;
     let present = Expiry { uid: 7, ..aged("", 1) };
     for (uid, ages, remover) in [(0, None, 7), (8, None, 8), (0, Some(AgeRules::default()), 0)] {
         let request =
             SetExpiryRequest { caller: crate::random::caller(uid), ages, max_bytes: Some(1), ..Default::default() };
-        assert_eq!(new_rule(&map, Some(&present), &request, String::new()).unwrap().unwrap().uid, remover);
+        assert_eq!(new_rule(Some(&present), &request, String::new()).unwrap().unwrap().uid, remover);
     }
 }
 

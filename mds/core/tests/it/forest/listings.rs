@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_mds_core::api::Context;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::*;
 use pando_proto::{Errno, Error};
@@ -30,10 +29,8 @@ impl Forest {
             subtree,
             Vec::new(),
         );
-        let served = self.at(subtree);
-        served.ns.apply(&Operation { op: Some(op.clone()) }, &Context::default());
-        let map = Arc::clone(&served.map);
-        let mut read = served.ns.snapshot_read(&op, &map).ok_or_else(|| Error::posix(Errno::EACCES))?;
+        let map = Arc::clone(&self.at(subtree).map);
+        let mut read = self.begin_read(subtree, op).ok_or_else(|| Error::posix(Errno::EACCES))?;
         let mut listing =
             self.read_pool(&map, |context| read.begin_listing(context, None))?.with_max_entries(MAX_ENTRIES);
         while !listing.is_done() {

@@ -2,14 +2,15 @@
 
 use pando_proto::Errno;
 use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::put_file_request::Content;
 use pando_proto::mds::*;
 
-use super::Forest;
 use super::random::{Step, planted};
+use super::{Forest, ROOT_SUBTREE};
 use crate::model::Node;
 use crate::random::{bytes_of, caller};
-use crate::rig::{R, W, at, link, unlink};
+use crate::rig::{R, W, at, link, mkdir, read_file, unlink};
 
 const CLIENT: u64 = 1;
 const HANDLE: u64 = 10;
@@ -155,7 +156,7 @@ impl Forest {
         let [Some(dir), Some(file)] = [from_dir, from].map(|path| self.stat(path).and_then(|it| it.attr)) else {
             return;
         };
-        // A new owner learns of a handle by its next use. A write through one that it lacks ends the digest.
+        // A new owner learns of a handle by its next use. A test below has the put before that use.
         for (client, handle) in Vec::from_iter(self.model.handles.iter().filter(|(_, it)| it.id == id).map(|it| *it.0))
         {
             let _ = self
@@ -168,9 +169,8 @@ impl Forest {
             let mut model = forest.model.clone();
             let new = model.put(forest.now, 0, to, None)?;
             let source = model.find(0, from_dir, false)?;
-            // The owner says EXDEV only if it can read the directory of another subtree, and `check` accepts that.
             if forest.subtree_of(source) != forest.subtree_of(model.node(new).parent) {
-                return Err(Errno::ESTALE);
+                return Err(Errno::EXDEV);
             }
             let has_writer = model.handles.values().any(|open| open.id == id && open.write);
             if is_stale || has_writer || model.node(id).nlink > 1 {
@@ -205,4 +205,39 @@ fn r150_a_put_that_meets_the_inode_of_another_subtree_keeps_no_copy_of_it() {
     for name in ["d/e", "b/f"] {
         assert!(forest.check(Step::default(), unlink(name), |it| it.model.unlink(it.now, 0, name)).is_some());
     }
+}
+
+#[test]
+fn r150_a_put_from_a_new_directory_of_another_subtree_fails_with_exdev() {
+    let mut forest = planted(64 << 20);
+    forest.split("a", true);
+    forest.run(CLIENT, 0, mkdir("a/new")).unwrap();
+    let dir = forest.stat("a/new").unwrap().attr.unwrap().ino;
+    let source = Content::Moved(MovedFile { dir, name: "f".into(), tag: None });
+    let put = Op::PutFile(request(Step::default(), "g", source).into());
+    assert_eq!(forest.run(CLIENT, 0, put.clone()).unwrap_err().errno, Errno::EXDEV, "before the pool has it");
+    forest.flush_all();
+    assert_eq!(forest.run(CLIENT, 0, put).unwrap_err().errno, Errno::EXDEV);
+}
+
+#[test]
+fn r150_a_write_through_an_unknown_handle_ends_the_digest_of_a_moved_file() {
+    let mut forest = planted(64 << 20);
+    forest.write_as_program("d/e", 0, b"data");
+    let open = OpenRequest { target: at("d/e"), handle: HANDLE, flags: W, ..Default::default() };
+    forest.open_handle(CLIENT, 0, open).unwrap();
+    let [dir, file] = ["d", "d/e"].map(|path| forest.stat(path).unwrap().attr.unwrap());
+    let source = Content::Moved(MovedFile { dir: dir.ino, name: "e".into(), tag: Some(file.tag()) });
+    let put = Op::PutFile(request(Step::default(), "g", source).into());
+    assert_eq!(forest.run(CLIENT, 0, put.clone()).unwrap_err().errno, Errno::EBUSY);
+
+    forest.take_over(ROOT_SUBTREE);
+    forest.run(CLIENT, 0, put).unwrap();
+    assert_eq!(forest.stat("g").unwrap().attr.unwrap().digest, Some(digest_of(0)));
+
+    let write = |handle, ino| Op::Write(WriteRequest { handle, ino, data: "late".into(), ..Default::default() });
+    forest.run_held(CLIENT, HANDLE, write).unwrap();
+    let Ok(Reply::ReadFile(read)) = forest.run(CLIENT, 0, read_file("g")) else { panic!("the file cannot be read") };
+    assert_eq!(read.body.unwrap(), "late");
+    assert_eq!(read.attr.unwrap().digest, None);
 }

@@ -107,7 +107,6 @@ impl Forest {
             (Op::PutFile(_) | Op::Unlink(UnlinkRequest { condition: Some(_), .. }), Errno::EMLINK) => {
                 self.map.len() > 1
             }
-            (Op::PutFile(_), Errno::EXDEV) => self.map.len() > 1,
             (Op::Rmdir(_) | Op::Unlink(_) | Op::SetXattr(_) | Op::Lend(_) | Op::Stat(_), _) => false,
             (Op::SetAttr(request), _) if request.size.unwrap_or(0) == 0 => false,
             _ => errno == Errno::EDQUOT && self.has_quota(),

@@ -1,12 +1,17 @@
 //! Runs an operation in one subtree, and does what each outcome asks of the shell.
 
+use std::sync::Arc;
+
 use pando_mds_core::Namespace;
-use pando_mds_core::api::{Change, Context, Done, Fetch, Outcome};
+use pando_mds_core::api::{Change, Context, Done, Fetch, Outcome, Task};
+use pando_mds_core::expiry::complete_answer;
 use pando_mds_core::records::Key;
+use pando_mds_core::snapshots::PathRead;
 use pando_mds_core::usage::file_of_refused_report;
 use pando_proto::mds::operation::Op;
+use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{self, Operation, Target};
-use pando_proto::{ClientId, Ino, Reason, SubtreeId};
+use pando_proto::{ClientId, Epoch, Error, Ino, Reason, SubtreeId};
 
 use super::transaction::TransactionOutcome;
 use super::{Answer, CLIENTS, Forest, Served, commit};
@@ -159,21 +164,51 @@ impl Forest {
                     context.awaited = self.context(subtree, client).awaited;
                 }
                 Outcome::Done(done) => {
-                    let read = served.ns.snapshot_read(op, &served.map);
                     served.ns.unpin(waiter);
-                    if let Some(read) = read {
-                        return Answer::Done(self.answer_from_snapshot(subtree, read));
-                    }
                     if let Some(change) = done.change {
                         self.check_old_records(subtree, &change);
                         commit(self.at(subtree), change);
                     }
                     return Answer::Done(done.result.map(|result| result.result.unwrap()));
                 }
+                Outcome::Continue(task, _) => {
+                    served.ns.unpin(waiter);
+                    return Answer::Done(self.continue_with(subtree, *task));
+                }
                 other => panic!("{operation:?}: {other:?}"),
             }
         }
         panic!("no progress: {operation:?}");
+    }
+
+    fn continue_with(&mut self, subtree: SubtreeId, task: Task) -> Result<Reply, Error> {
+        let served = &self.served[&subtree];
+        match task {
+            Task::ReadSnapshot(path) | Task::ListChanges(path) | Task::ListTree(path, _) => {
+                self.answer_from_snapshot(subtree, PathRead::new(path, Arc::clone(&served.map)))
+            }
+            Task::ListSnapshots => Ok(Reply::ListSnapshots(Default::default())),
+            Task::GetExpiry(dir) => {
+                // The mark has to change with each new owner, which a real epoch does.
+                let epoch = Epoch(served.next_batch ^ self.cluster.epoch.0 << 32);
+                Ok(Reply::GetExpiry(complete_answer(&self.cluster, &served.ns, dir, epoch, self.now)))
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Returns the read with which an operation continues in a snapshot, if the cache has the way there.
+    pub(super) fn begin_read(&mut self, subtree: SubtreeId, op: Op) -> Option<PathRead> {
+        let served = self.at(subtree);
+        match served.ns.apply(&Operation { op: Some(op) }, &Context::default()) {
+            Outcome::Continue(task, _) => match *task {
+                Task::ReadSnapshot(path) | Task::ListChanges(path) | Task::ListTree(path, _) => {
+                    Some(PathRead::new(path, Arc::clone(&served.map)))
+                }
+                other => panic!("{other:?}"),
+            },
+            _ => None,
+        }
     }
 
     /// Checks that the stored inodes of a change are in memory, where leases and journals look for their directories.

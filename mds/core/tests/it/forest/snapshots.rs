@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use pando_cluster_map::{ClusterMap, Command};
-use pando_mds_core::api::{Context, Outcome};
 use pando_mds_core::excerpt::{Excerpt, Identity, ReadContext, Scan};
 use pando_mds_core::records::Key;
 use pando_mds_core::snapshots::{BY_NUMBER, PathRead, ShownCache};
@@ -287,9 +286,7 @@ impl Forest {
             true => Op::Readdir(ReaddirRequest { target, want_bodies: true, ..Default::default() }),
             false => Op::ReadFile(ReadFileRequest { target, ..Default::default() }),
         };
-        let served = self.at(subtree);
-        if let Outcome::Done(_) = served.ns.apply(&Operation { op: Some(op.clone()) }, &Context::default()) {
-            let read = served.ns.snapshot_read(&op, &served.map).unwrap();
+        if let Some(read) = self.begin_read(subtree, op) {
             let slow = SlowRead { read, excerpt: Excerpt::default(), number, model, path: path.to_owned() };
             self.snapshots.slow_read.get_or_insert(slow);
         }

@@ -73,7 +73,6 @@ impl Rig {
         }
         let conditions = CutConditions {
             view: &self.view,
-            namespace: &self.tree.namespace,
             is_stopped: self.flags.is_stopped,
             has_freeze: self.flags.has_freeze,
             has_transaction: self.flags.has_transaction,

@@ -3,15 +3,17 @@
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use pando_cluster_map::{ClusterMap, Subtree};
+use pando_mds_core::api::Outcome;
 use pando_mds_core::excerpt::{Excerpt, ReadContext};
 use pando_mds_core::records::Key;
-use pando_mds_core::trash::Trash;
+use pando_mds_core::trash::{Trash, TrashRead};
 use pando_mds_core::usage::read_borders;
+use pando_proto::mds::operation::Op;
 use pando_proto::mds::*;
 use pando_proto::mon::TrashHistory;
 use pando_proto::{Epoch, Errno, Ino, SubtreeId};
 
-use super::{Reply, *};
+use super::*;
 use crate::excerpts::read_pool;
 use crate::subtree::tests::rig::*;
 
@@ -71,9 +73,8 @@ fn counted() -> (Tree, ClusterMap) {
 }
 
 fn get_usage(tree: &mut Tree, map: &ClusterMap, request: GetUsageRequest) -> GetUsageResponse {
-    let Reply::GetUsage(found) = tree.run(Op::GetUsage(request.clone())) else { unreachable!() };
-    let read =
-        UsageRead { request, dir: Ino(found.ino), subtree: OWN.subtree, counted: tree.namespace.counted_usage() };
+    let Outcome::Continue(task, _) = tree.decide(Op::GetUsage(request)) else { panic!("no task") };
+    let Task::ReadUsage(read) = *task else { panic!("{task:?}") };
     run(tree, map, |context| read.run(context)).unwrap()
 }
 

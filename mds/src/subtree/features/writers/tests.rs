@@ -73,24 +73,6 @@ fn r105_all_directories_count_as_linked_after_old_leases_or_too_many() {
     assert!(writers.covers_linked(Ino(0)));
 }
 
-#[test]
-fn r54_no_fence_stops_a_session_without_tokens() {
-    let (mut tree, ..) = Tree::with_files();
-    let mut old = map();
-    old.sessions.entry(CLIENT).and_modify(|session| session.feature_level = 0);
-    let refusals = |tree: &Tree, map: &ClusterMap, awaited: &[ClientId]| {
-        let fenced = |is_any| Writers::default().to_fence(map, &tree.namespace, &reclaims(awaited), is_any);
-        [true, false].map(|is_any| fenced(is_any).err().map(|error| error.errno == Errno::EBUSY))
-    };
-    assert_eq!(refusals(&tree, &old, &[]), [None, None]);
-    assert_eq!(refusals(&tree, &old, &[CLIENT]), [Some(false); 2], "its files are not known yet");
-    tree.run(open_large("plain", 1));
-    assert_eq!(refusals(&tree, &old, &[]), [Some(true), None]);
-    tree.run(open_large("linked", 2));
-    assert_eq!(refusals(&tree, &old, &[]), [Some(true); 2]);
-    assert_eq!(refusals(&tree, &map(), &[CLIENT]), [None, None]);
-}
-
 /// Returns the change by which a file with so many bytes in objects comes from another subtree.
 fn arrival(max_size: u64) -> Change {
     let mut tree = Tree::new();

@@ -12,10 +12,10 @@ use pando_proto::mds::{Origin, VersionRecord};
 
 use super::STEP_INODES;
 use super::scans::{Scans, take_step};
-use crate::features::clones::replacement::is_remains;
 use crate::features::excerpt::{Excerpt, ReadContext};
-use crate::features::snapshots::{AtSnapshot, is_linked, removed};
+use crate::features::snapshots::{AtSnapshot, removed};
 use crate::operation::interrupt::OpResult;
+use crate::store::inode::{is_linked, is_remains};
 use crate::store::pipeline::redo::decode_record;
 use crate::store::records::{Key, VersionKind};
 

@@ -29,11 +29,11 @@ use self::names::{NameSearch, Place};
 use self::scans::{PAGE_RECORDS, Scans, take_step};
 pub use self::scope::{Changes, Scope};
 use super::numbers::inode_behind;
-use super::{AtSnapshot, is_linked, lasting_ino, removed, shown_number};
+use super::{AtSnapshot, removed, shown_number};
 use crate::features::excerpt::{Excerpt, ReadContext};
 use crate::operation::interrupt::{OpResult, invalid};
 use crate::operation::permission::{Credentials, EXECUTE, READ};
-use crate::store::inode::{Inode, is_dir};
+use crate::store::inode::{Inode, is_dir, is_linked, lasting_ino};
 use crate::store::pipeline::redo::decode_record;
 use crate::store::records::{Key, VersionKind};
 

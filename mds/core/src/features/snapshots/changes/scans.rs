@@ -4,8 +4,8 @@ use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_proto::{Error, Reason, ShardId};
 
-use crate::features::excerpt::{Excerpt, Scan, collect_all};
-use crate::operation::interrupt::OpResult;
+use crate::features::excerpt::{Excerpt, Scan};
+use crate::operation::interrupt::{OpResult, collect_all};
 use crate::store::records::Key;
 
 /// The pages of one step, and the records of each.

@@ -15,15 +15,15 @@ use pando_proto::mds::{IndexEntry, IndexHead, IndexPage, Origin, PageStart};
 use pando_proto::osd::Record;
 use pando_proto::{Error, ShardId};
 
-use super::{IndexedDir, add_sample, admits};
-use crate::features::excerpt::{Excerpt, collect_all, for_shell};
+use super::{add_sample, admits};
+use crate::features::excerpt::{Excerpt, for_shell};
 use crate::features::snapshots::generations::add_copy_costs;
 use crate::features::snapshots::slice::read_copies;
 use crate::features::snapshots::{Places, copy_for};
 use crate::features::sweep::Batch;
-use crate::operation::interrupt::OpResult;
+use crate::operation::interrupt::{OpResult, collect_all};
 use crate::store::inode::{Inode, encode, is_dir, unfilled};
-use crate::store::records::Key;
+use crate::store::records::{IndexedDir, Key};
 
 /// Directories and entries that one round reads (R27).
 const ROUND_DIRS: usize = 64;

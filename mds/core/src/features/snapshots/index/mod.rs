@@ -28,29 +28,15 @@ use pando_proto::mds::{IndexHead, Origin, Taker};
 
 pub use self::build::Indexer;
 pub use self::cache::{IndexCache, SharedBody};
-pub(crate) use self::read::Extent;
 pub(super) use self::read::{DerivedDir, IndexRead, copy_of_entry};
-pub use self::read::{DerivedNames, NamesRead, derive_inodes, read_head};
+pub use self::read::{NamesRead, derive_inodes, read_head};
 use super::copy_for;
 use super::places::is_limited;
 use crate::store::inode::Inode;
-use crate::store::records::Key;
+use crate::store::records::{IndexedDir, Key};
 
-/// The stamp of a derived inode or name. No snapshot is above it, so such a record is never due (R104).
-pub const DERIVED_STAMP: u32 = u32::MAX;
 /// Samples in one head.
 const MAX_SAMPLES: usize = 32;
-
-/// A directory that may have an index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct IndexedDir {
-    /// The snapshot.
-    pub snapshot: u32,
-    /// The number of the last loss. Each loss voids all indexes, because they lack the marks of the repair (R115).
-    pub loss_number: u64,
-    /// The directory in the snapshot.
-    pub dir: Ino,
-}
 
 impl IndexedDir {
     /// Returns the directory whose entries an origin stands for.

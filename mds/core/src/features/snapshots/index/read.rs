@@ -10,17 +10,17 @@ use pando_proto::mds::{DerivedRange, IndexEntry, IndexHead, IndexPage, Origin, R
 use pando_proto::snapshots::number_below;
 use pando_proto::{Error, Ino};
 
-use super::{DERIVED_STAMP, IndexCache, IndexedDir};
+use super::IndexCache;
 use crate::Namespace;
 use crate::api::{Fetch, Fetched};
-use crate::features::excerpt::{Excerpt, Scan, collect_all, for_shell};
+use crate::features::excerpt::{Excerpt, Scan, for_shell};
 use crate::features::snapshots::entry_of;
 use crate::features::snapshots::fill::entry_in;
-use crate::features::snapshots::shown::lasting_ino;
-use crate::operation::interrupt::{OpResult, corrupt};
-use crate::store::inode::{Inode, decode_inode, encode, unfilled};
+use crate::operation::interrupt::{OpResult, collect_all, corrupt};
+use crate::store::inode::{DERIVED_STAMP, Inode, decode_inode, encode, lasting_ino, unfilled};
 use crate::store::pipeline::redo::decode_record;
-use crate::store::records::Key;
+use crate::store::pool_io::{DerivedNames, Extent};
+use crate::store::records::{IndexedDir, Key};
 
 /// One read takes entries until their records have so many bytes.
 const MAX_BYTES: usize = 512 << 10;
@@ -222,24 +222,6 @@ impl DerivedDir {
 
 fn encode_derived(inode: Inode) -> Bytes {
     encode(&Inode { stamp: DERIVED_STAMP, ..inode })
-}
-
-/// The result of a [`NamesRead`].
-#[derive(Clone, Debug)]
-pub struct DerivedNames {
-    pub(crate) dir: Ino,
-    pub(crate) extent: Extent,
-    /// The entries in the order of their names.
-    pub(crate) entries: Vec<Entry>,
-    /// A fill that is under way has stored the inodes up to this name.
-    pub(crate) stored_until: Bytes,
-}
-
-/// The names for which a [`NamesRead`] has looked.
-#[derive(Clone, Debug)]
-pub(crate) enum Extent {
-    One(Bytes),
-    Page { after: Bytes, end: bool },
 }
 
 /// The read that answers a [`Fetch::Derived`].

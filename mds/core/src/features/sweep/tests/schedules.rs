@@ -1,6 +1,5 @@
 //! The snapshots that schedules make and remove.
 
-use pando_cluster_map::FEATURE_LEVEL;
 use pando_proto::mds::SnapshotSchedule;
 use pando_proto::mon::ScheduleState;
 
@@ -83,10 +82,8 @@ fn r118_a_snapshot_expires_at_its_time_unless_it_is_locked() {
     snapshots_in(&mut map).locked.insert(3);
     assert!(Schedules::has_work(&map));
     assert_eq!(expired_snapshots(&map, 10 * SECOND - 1), None);
-    for (feature_level, is_expiry) in [(2, false), (FEATURE_LEVEL, true)] {
-        let removal = expired_snapshots(&ClusterMap { feature_level, ..map.clone() }, 10 * SECOND).unwrap();
-        assert_eq!((removal.numbers, removal.is_expiry), (vec![2], is_expiry));
-    }
+    let removal = expired_snapshots(&map, 10 * SECOND).unwrap();
+    assert_eq!((removal.numbers, removal.is_expiry), (vec![2], true));
 }
 
 #[test]

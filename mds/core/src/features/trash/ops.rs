@@ -1,8 +1,10 @@
-//! The directory at which a read of the trash begins. `trash/read.rs` adds the entries from the pool (R99).
+//! The directory at which a read of the trash begins. `read.rs` adds the entries from the pool (R99).
 
-use pando_proto::mds::{ReadTrashRequest, ReadTrashResponse};
+use pando_proto::mds::ReadTrashRequest;
 use pando_proto::{Ino, MAX_NAME_BYTES, MAX_PATH_BYTES};
 
+use super::TrashRead;
+use crate::api::Task;
 use crate::operation::interrupt::{OpResult, invalid};
 use crate::operation::permission::{Credentials, EXECUTE, READ};
 use crate::operation::resolve::find_dir;
@@ -13,7 +15,7 @@ const MAX_CONTENTS: usize = 64;
 /// Removed directories through which one request may descend: as many as a path can have.
 const MAX_BELOW: usize = MAX_PATH_BYTES / 2;
 
-pub(crate) fn run(view: &mut View<'_>, request: &ReadTrashRequest) -> OpResult<ReadTrashResponse> {
+pub(crate) fn run(view: &mut View<'_>, request: &ReadTrashRequest) -> OpResult<Task> {
     if request.contents.len() > MAX_CONTENTS || request.below.len() > MAX_BELOW {
         return Err(invalid("a read of the trash has at most 64 `contents`, and 2047 directories in `below`"));
     }
@@ -37,5 +39,6 @@ pub(crate) fn run(view: &mut View<'_>, request: &ReadTrashRequest) -> OpResult<R
         above = Ino(view.ancestor(above)?.parent);
         moved_at = moved_at.max(view.ancestor(above)?.placed_at);
     }
-    Ok(ReadTrashResponse { ino: ino.0, moved_at, ..ReadTrashResponse::default() })
+    let subtree = view.ns.config.subtree;
+    Ok(Task::ReadTrash(TrashRead { request: request.clone(), dir: ino, subtree, now: view.now(), moved_at }))
 }

@@ -3,19 +3,18 @@
 use std::sync::Arc;
 
 use pando_proto::mds::change_clone_request::Change;
-use pando_proto::mds::{
-    ChangeCloneRequest, ChangeCloneResponse, CloneEnd, CloneState, ListClonesRequest, ListClonesResponse,
-};
+use pando_proto::mds::{ChangeCloneRequest, ChangeCloneResponse, CloneEnd, CloneState, ListClonesRequest};
 use pando_proto::{Errno, Error};
 
+use crate::api::{Purpose, Task};
 use crate::features::clones::drafts::{check_own_draft, join};
-use crate::features::clones::replacement::{is_remains, reveal_remains};
+use crate::features::clones::replacement::reveal_remains;
 use crate::features::clones::{advanced, new_end, released, renewed};
 use crate::operation::interrupt::{OpResult, invalid};
 use crate::operation::permission::{Credentials, READ};
 use crate::operation::resolve::{find, find_dir};
 use crate::operation::view::View;
-use crate::store::inode::Inode;
+use crate::store::inode::{Inode, is_remains};
 
 pub(crate) fn change(view: &mut View<'_>, request: &ChangeCloneRequest) -> OpResult<ChangeCloneResponse> {
     let who = Credentials::new(request.caller.as_ref());
@@ -62,6 +61,11 @@ pub(crate) fn change(view: &mut View<'_>, request: &ChangeCloneRequest) -> OpRes
         Change::Renew(_) => state.end.clone().map(|end| renewed(end, view.now())),
     };
     if end != state.end {
+        view.purpose = match request.change {
+            Some(Change::Evict(_)) => Purpose::Eviction,
+            _ if end.is_some() => Purpose::EndOfClone,
+            _ => Purpose::Ordinary,
+        };
         let clone_state = Some(Box::new(CloneState { end: end.clone(), ..state.clone() }));
         view.put_inode(ino, Arc::new(Inode { clone_state, version: inode.version + 1, ..(*inode).clone() }));
     }
@@ -69,9 +73,9 @@ pub(crate) fn change(view: &mut View<'_>, request: &ChangeCloneRequest) -> OpRes
 }
 
 /// Finds the directory. The shell adds the clones from the pool.
-pub(crate) fn list(view: &mut View<'_>, request: &ListClonesRequest) -> OpResult<ListClonesResponse> {
+pub(crate) fn list(view: &mut View<'_>, request: &ListClonesRequest) -> OpResult<Task> {
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = find_dir(view, who, request.target.as_ref(), true)?;
     who.check(&inode, READ)?;
-    Ok(ListClonesResponse { ino: ino.0, ..ListClonesResponse::default() })
+    Ok(Task::ListClones(request.clone(), ino))
 }

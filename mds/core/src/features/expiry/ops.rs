@@ -1,15 +1,16 @@
 //! The directory whose expiry rule is read or changed, and the check of an expired file. The rule is in the map (R164).
 
-use pando_proto::mds::{ExpiredFile, GetExpiryRequest, GetExpiryResponse, SetExpiryRequest, SetExpiryResponse};
+use pando_proto::mds::{ExpiredFile, GetExpiryRequest, SetExpiryRequest};
 use pando_proto::{Errno, Error, Ino, Reason, SubtreeId};
 
+use crate::api::Task;
 use crate::operation::interrupt::OpResult;
 use crate::operation::permission::{Credentials, READ};
 use crate::operation::resolve::find_dir;
 use crate::operation::view::View;
 use crate::store::inode::Inode;
 
-pub(crate) fn get(view: &mut View<'_>, request: &GetExpiryRequest) -> OpResult<GetExpiryResponse> {
+pub(crate) fn get(view: &mut View<'_>, request: &GetExpiryRequest) -> OpResult<Task> {
     let mut ino = view.root();
     // The job asks in this way several times a second, which must not recall a lease.
     if !request.target.as_ref().is_some_and(|target| target.base == ino.0 && target.path.is_empty()) {
@@ -18,10 +19,10 @@ pub(crate) fn get(view: &mut View<'_>, request: &GetExpiryRequest) -> OpResult<G
         who.check(&inode, READ)?;
         ino = found;
     }
-    Ok(GetExpiryResponse { ino: ino.0, ..GetExpiryResponse::default() })
+    Ok(Task::GetExpiry(ino))
 }
 
-pub(crate) fn set(view: &mut View<'_>, request: &SetExpiryRequest) -> OpResult<SetExpiryResponse> {
+pub(crate) fn set(view: &mut View<'_>, request: &SetExpiryRequest) -> OpResult<Task> {
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = find_dir(view, who, request.target.as_ref(), true)?;
     if inode.dead {
@@ -34,11 +35,11 @@ pub(crate) fn set(view: &mut View<'_>, request: &SetExpiryRequest) -> OpResult<S
     if request.remover.is_some() && !who.is_root() {
         return Err(Error::explained(Errno::EPERM, "only root may set a rule for another user".to_owned()).into());
     }
-    Ok(SetExpiryResponse { ino: ino.0, expiry: None })
+    Ok(Task::SetExpiry(request.clone(), ino))
 }
 
 /// Refuses to remove a file that is not as its listing has shown it. `home` is the other subtree that owns the inode.
-pub(super) fn check_unchanged(
+pub(crate) fn check_unchanged(
     view: &View<'_>,
     expired: &ExpiredFile,
     (ino, inode): (Ino, &Inode),
@@ -53,7 +54,7 @@ pub(super) fn check_unchanged(
     // A mount registers handles for reads, also for the files that it has open for writing (R33).
     let is_in_use = inode.is_being_written || view.ns.handles.is_open(ino);
     // A directory that has left and returned has given its files a new arrival.
-    if is_same && view.ns.last_run.path_time <= expired.path_time && !is_in_use {
+    if is_same && view.path_time <= expired.path_time && !is_in_use {
         return Ok(());
     }
     Err(Error::explained(Errno::ECANCELED, "the file is open, or has changed since its listing".to_owned()).into())

@@ -6,15 +6,15 @@ use pando_proto::generation::{MAX_VINTAGE, vintage_of, with_vintage};
 use pando_proto::mds::{BorrowRequest, BorrowResponse, LendRequest, LendResponse, SharedObjects, VersionRecord};
 use pando_proto::{ClientId, Errno};
 
-use super::flag;
-use crate::features::repair::lost_parts::check_whole;
+use crate::api::Purpose;
 use crate::features::snapshots::put_pin;
 use crate::files::data::{check_unblocked, clear_privileges};
 use crate::operation::interrupt::OpResult;
 use crate::operation::permission::{Credentials, READ, WRITE};
 use crate::operation::resolve::find;
 use crate::operation::view::View;
-use crate::store::inode::{Inode, attr, encode, in_objects, is_file, touch_content};
+use crate::ops::flag;
+use crate::store::inode::{Inode, attr, check_whole, encode, in_objects, is_file, touch_content};
 use crate::store::records::{Key, VersionKind};
 
 /// Keeps the present objects of a file, and begins a new vintage.
@@ -37,6 +37,7 @@ pub(crate) fn lend(view: &mut View<'_>, request: &LendRequest) -> OpResult<LendR
         lent_at: view.ctx.map_epoch,
         ..VersionRecord::default()
     };
+    view.purpose = Purpose::Loan;
     view.put_record(Key::Version(ino, VersionKind::Lent(vintage)), Some(encode(&lent)));
     // The version of the inode stays, so that no cache drops the content.
     view.put_inode(

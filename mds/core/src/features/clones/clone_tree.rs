@@ -3,28 +3,27 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use crate::features::clones::drafts::as_draft;
-use crate::features::clones::new_end;
-use crate::features::clones::replacement::{create_draft, replace};
-use crate::files::data::{check_unblocked, need_spill};
-use crate::operation::resolve::find;
-use crate::store::inode::{in_objects, is_file, touch_content, unfilled};
 use pando_proto::mds::{
     CloneEnd, CloneState, CloneTreeRequest, CloneTreeResponse, DraftKind, UnshareRequest, UnshareResponse,
 };
 use pando_proto::random::mix;
 use pando_proto::{Errno, Error, Ino, MAX_PATH_BYTES, Reason};
 
-use super::create::{NewMode, create_inode};
-use crate::features::repair::lost_parts::check_whole;
+use crate::features::clones::drafts::as_draft;
+use crate::features::clones::new_end;
+use crate::features::clones::replacement::{create_draft, replace};
+use crate::features::hooks::check_living;
 use crate::features::snapshots::{add_link_salt, apply_link_rule, copy_for, put_pin, takers_of, without_origin};
 use crate::features::trash::retention;
+use crate::files::data::{check_unblocked, need_spill};
 use crate::operation::interrupt::{OpResult, invalid};
 use crate::operation::permission::Credentials;
 use crate::operation::resolve::entry;
+use crate::operation::resolve::find;
 use crate::operation::view::{MAX_DEPTH, View};
+use crate::ops::create::{NewMode, create_inode};
 use crate::store::inode::{Inode, attr, is_dir};
+use crate::store::inode::{check_whole, in_objects, is_file, touch_content, unfilled};
 
 /// Each clone of a clone by another user adds a taker to its directories.
 const MAX_TAKERS: usize = 16;
@@ -101,7 +100,7 @@ fn replace_root(view: &mut View<'_>, request: &CloneTreeRequest, source: &Inode)
             "this directory has no snapshot, so it is not the one that had this path before: start again",
         );
     }
-    view.check_living(ino)?;
+    check_living(view, ino)?;
     let caller = request.caller.as_ref();
     let (ino, inode) = match request.replaces {
         Some(replaces) => (ino, replace(view, caller, &root, top, Ino(replaces.draft))?),
@@ -173,7 +172,7 @@ pub(crate) fn unshare(view: &mut View<'_>, request: &UnshareRequest) -> OpResult
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = find(view, who, request.target.as_ref(), false)?;
     if request.discards {
-        super::remove::check_within(view, request.within, ino)?;
+        crate::ops::remove::check_within(view, request.within, ino)?;
         await_open_files(view, request.within, &inode)?;
         let Some(origin) = unfilled(&inode).filter(|_| may_discard(view, who, &inode, request.ended_clone)) else {
             return Ok(UnshareResponse::default());
