@@ -10,8 +10,6 @@ const NEW_FILE: Ino = Ino(100);
 fn unpack_file(cache: &mut Fixture) -> CrashRecords {
     let records = CrashRecords::create().unwrap();
     cache.state.unstored.crash_records = records.clone();
-    let log = &mut cache.state.streams.get_mut(&SUBTREE).unwrap().log;
-    (log.is_compact, log.amends_creations) = (true, true);
     let target = |base: Ino, path: &'static str| Some(Target { base: base.0, path: path.into() });
     let flags = OpenFlag::Create as u32 | OpenFlag::Exclusive as u32;
     let create = Op::WriteFile(WriteFileRequest { target: target(DIR, "new"), flags, ..Default::default() });

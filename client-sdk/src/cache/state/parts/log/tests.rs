@@ -151,7 +151,7 @@ fn store(ino: Ino) -> LogEntry {
 
 /// Returns a log with a closed large file, a held entry, and the entries 4 to 6 of another large file.
 fn with_entry_between(between: LogEntry) -> Log {
-    let mut log = Log { is_compact: true, ..Log::default() };
+    let mut log = Log::default();
     close_large(&mut log, LARGE, 1);
     send(&mut log);
     log.append(BatchId(3), between);
@@ -206,13 +206,9 @@ fn add<const N: usize>(log: &mut Log, first: u64, messages: [LogEntry; N], is_in
     (first..).zip(messages).map(add).collect()
 }
 
-fn amending_log() -> Log {
-    Log { is_compact: true, amends_creations: true, ..Log::default() }
-}
-
 #[test]
 fn r93_changes_of_attributes_join_the_last_entry_until_it_has_left() {
-    let mut log = amending_log();
+    let mut log = Log::default();
     assert_eq!(add(&mut log, 1, [store(MARKER), chmod(MARKER), chmod(MARKER), chmod(DIR)], false), [1, 1, 1, 4]);
     assert_eq!(Vec::from_iter(send(&mut log).iter().map(|entry| entry.later_changes.len())), [2, 0]);
     // The rank may have run the entries of the earlier stream.
@@ -224,12 +220,10 @@ fn r93_changes_of_attributes_join_the_last_entry_until_it_has_left() {
 }
 
 #[test]
-fn r93_a_creation_carries_one_body_if_the_ranks_know_that() {
+fn r93_a_creation_carries_one_body() {
     let changes = || [create(MARKER), chmod(MARKER), store(MARKER), chmod(MARKER), store(MARKER), store(MARKER)];
-    assert_eq!(add(&mut amending_log(), 1, changes(), false), [1, 1, 1, 1, 5, 6]);
-    let mut with_old_ranks = Log { amends_creations: false, ..amending_log() };
-    assert_eq!(add(&mut with_old_ranks, 1, changes(), false), [1, 2, 3, 3, 5, 6]);
-    assert_eq!(add(&mut amending_log(), 1, [create(LARGE), store(MARKER)], false), [1, 2]);
+    assert_eq!(add(&mut Log::default(), 1, changes(), false), [1, 1, 1, 1, 5, 6]);
+    assert_eq!(add(&mut Log::default(), 1, [create(LARGE), store(MARKER)], false), [1, 2]);
 }
 
 #[test]
@@ -243,7 +237,7 @@ fn r38_a_group_takes_no_entry_that_would_make_it_too_large() {
 
 #[test]
 fn r93_no_change_is_merged_across_the_close_of_a_large_file() {
-    let mut log = amending_log();
+    let mut log = Log::default();
     add(&mut log, 1, [reserve(LARGE), store(MARKER)], false);
     log.add_barrier(LARGE, BatchId(1), BatchId(2));
     add(&mut log, 3, [chmod(MARKER)], false);
@@ -252,14 +246,14 @@ fn r93_no_change_is_merged_across_the_close_of_a_large_file() {
 
 #[test]
 fn r93_no_body_passes_a_barrier_with_its_creation() {
-    let mut log = amending_log();
+    let mut log = Log::default();
     close_large(&mut log, LARGE, 1);
     send(&mut log);
     // The file seems to be a large one at first, so its creation passes.
     assert_eq!(add(&mut log, 3, [create_in_dir(MARKER), store(MARKER)], true), [3, 4]);
     assert_eq!(send(&mut log), [create_in_dir(MARKER)]);
 
-    let mut log = amending_log();
+    let mut log = Log::default();
     close_large(&mut log, LARGE, 1);
     send(&mut log);
     assert_eq!(add(&mut log, 3, [create_in_dir(OTHER_LARGE), store(OTHER_LARGE)], false), [3, 3]);
