@@ -150,22 +150,9 @@ pub fn clock_text(millis: i64) -> String {
     jiff::Timestamp::from_millisecond(millis).unwrap_or_default().strftime("%T").to_string()
 }
 
-/// Formats a number of bytes: `17 B`, `1.5 MiB`.
+/// Formats a number of bytes: `17 B`, `1.50 MiB`.
 pub fn bytes_text(bytes: u64) -> String {
-    let units = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let mut value = bytes as f64;
-    let mut unit = "";
-    for next in units {
-        if value < 1024.0 {
-            break;
-        }
-        value /= 1024.0;
-        unit = next;
-    }
-    format!("{value:.1} {unit}")
+    indicatif::HumanBytes(bytes).to_string()
 }
 
 /// Formats thousandths as a percentage without decimals.

@@ -95,7 +95,7 @@ impl Progress {
         self.bar.finish_and_clear();
     }
 
-    /// Number and size of the files that are done: `12 files (1.5 MiB)`.
+    /// Number and size of the files that are done: `12 files (1.50 MiB)`.
     pub fn sum(&self) -> String {
         sum_text(self.done.get())
     }
@@ -125,7 +125,7 @@ fn sum_text((files, bytes): (u64, u64)) -> String {
     text
 }
 
-/// `12 of 100 files, 1.5 MiB of 2.0 GiB, 10.0 MiB/s`. Commands that move no data show files per second.
+/// `12 of 100 files, 1.50 MiB of 2.00 GiB, 10.00 MiB/s`. Commands that move no data show files per second.
 pub fn counts_text(done: (u64, u64), found: (u64, u64), elapsed: Duration) -> String {
     let per_second = |count: u64| (count as f64 / elapsed.as_secs_f64().max(0.001)) as u64;
     // The search may be slower than the work.

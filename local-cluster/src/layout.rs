@@ -282,11 +282,10 @@ fn check_free(ports: &[u16]) -> Result<(), Error> {
 }
 
 fn write_durably(dir: &Path, file: &Path, text: &str) -> std::io::Result<()> {
-    let new = file.with_extension("toml.new");
-    let mut out = std::fs::File::create(&new)?;
-    out.write_all(text.as_bytes())?;
-    out.sync_all()?;
-    std::fs::rename(&new, file)?;
+    let mut new = tempfile::Builder::new().make_in(dir, |name| std::fs::File::create_new(name))?;
+    new.write_all(text.as_bytes())?;
+    new.as_file().sync_all()?;
+    new.persist(file)?;
     std::fs::File::open(dir)?.sync_all()
 }
 

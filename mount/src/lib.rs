@@ -43,7 +43,7 @@ pub use hand_over::device::Handshake;
 pub use hand_over::kept::KeptMount;
 pub use hand_over::link::{Link, Listener};
 pub use mount::{Mount, MountError, TakeOver};
-pub use mount_point::MountPoint;
+pub use mount_point::{MountPoint, unmount};
 pub use mount_table::MountEntry;
 pub use options::{Frame, IdMap, MountOptions};
 pub use pando_disk_cache::MIN_BYTES as MIN_CACHE_DIR_BYTES;

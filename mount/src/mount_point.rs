@@ -9,7 +9,7 @@ use std::time::Duration;
 use pando_rpc::Retry;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use rustix::io::Errno;
-use rustix::mount::{UnmountFlags, unmount};
+use rustix::mount::UnmountFlags;
 
 use crate::mount_table::MountEntry;
 
@@ -114,19 +114,36 @@ impl MountPoint {
             return Ok(());
         }
         match unmount(&self.path, flags) {
-            Err(Errno::PERM) => {}
-            Err(Errno::INVAL | Errno::NOENT) => return Ok(()),
-            outcome => return Ok(outcome?),
+            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::INVAL | Errno::NOENT)) || is_gone() => {
+                Ok(())
+            }
+            outcome => outcome,
         }
-        // Only root may call umount(2). This program of the package fuse3 does it for the user who has mounted.
-        let mut command = Command::new("fusermount3");
-        command.arg("-u").args(flags.contains(UnmountFlags::DETACH).then_some("-z")).arg("--").arg(&self.path);
-        let ended = command.stdin(Stdio::null()).output()?;
-        // The program has one exit code for all failures, and does not translate its messages.
-        match String::from_utf8_lossy(&ended.stderr).trim() {
-            _ if ended.status.success() || is_gone() => Ok(()),
-            text if text.ends_with(" busy") => Err(Errno::BUSY.into()),
-            text => Err(io::Error::other(text)),
+    }
+}
+
+/// Unmounts the file system on a path. Only root can use [`UnmountFlags::FORCE`]; for other users it has no effect.
+///
+/// # Errors
+/// EBUSY, or another refusal of the operating system or of `fusermount3`.
+pub fn unmount(path: &Path, flags: UnmountFlags) -> io::Result<()> {
+    match rustix::mount::unmount(path, flags) {
+        Err(Errno::PERM) => {}
+        outcome => return Ok(outcome?),
+    }
+    // Only root may call umount(2). This program of the package fuse3 does it for the user who has mounted.
+    let mut command = Command::new("fusermount3");
+    command.arg("-u").args(flags.contains(UnmountFlags::DETACH).then_some("-z")).arg("--").arg(path);
+    let ended = command.stdin(Stdio::null()).output().map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => {
+            io::Error::other("fusermount3 is missing: install the package fuse3, or run as root")
         }
+        _ => io::Error::other(format!("fusermount3: {error}")),
+    })?;
+    // The program has one exit code for all failures, and does not translate its messages.
+    match String::from_utf8_lossy(&ended.stderr).trim() {
+        _ if ended.status.success() => Ok(()),
+        text if text.ends_with(" busy") => Err(Errno::BUSY.into()),
+        text => Err(io::Error::other(text)),
     }
 }

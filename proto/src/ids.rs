@@ -185,7 +185,7 @@ pub fn parse_cluster_id(text: &str) -> Option<[u8; 16]> {
 
 /// Returns the id of a cluster or of a data directory in hexadecimal digits.
 pub fn hex_id(id: &[u8]) -> String {
-    id.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(id)
 }
 
 #[cfg(test)]

@@ -52,7 +52,10 @@ impl Key {
     /// Reads a file. No error quotes its text.
     fn read(path: &Path) -> Result<Self, String> {
         let text = String::from_utf8(read_secret(path)?).map_err(|_| "is no text in UTF-8")?;
-        let head = text.trim_start_matches('\u{feff}').split(PEM_START).next().unwrap_or_default();
+        if text.starts_with('\u{feff}') {
+            return Err("begins with a byte order mark: save it as UTF-8 without one".to_owned());
+        }
+        let head = text.split(PEM_START).next().unwrap_or_default();
         let field = |wanted: &str| {
             let mut found =
                 head.lines().filter_map(|line| line.split_once('=')).filter(|(name, _)| name.trim() == wanted);
@@ -146,5 +149,24 @@ impl KeyDirectory {
 
     fn sync(&self) -> io::Result<()> {
         fs::File::open(&self.0)?.sync_all()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_byte_order_mark_is_named_as_the_cause_and_no_secret_is_shown() {
+        let dir = tempfile::tempdir().unwrap();
+        let keys = KeyDirectory(dir.path().to_owned());
+        let key = Key::generate(Caller::default(), None);
+        keys.write("ci", &key).unwrap();
+        assert!(keys.read("ci").unwrap().as_ref() == Some(&key));
+
+        let path = keys.path_of("ci").unwrap();
+        fs::write(&path, format!("\u{feff}{}", fs::read_to_string(&path).unwrap())).unwrap();
+        let error = keys.read("ci").err().unwrap();
+        assert!(error.contains("byte order mark") && !error.contains(&key.secret_key), "{error}");
     }
 }

@@ -1,13 +1,11 @@
 //! Arguments of `pando find`.
 
-use std::convert::Infallible;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::ValueEnum;
+use glob::Pattern;
 use pando_client::FileKind;
-use pando_grammar::glob::Glob;
-
 use pando_grammar::duration::DAY;
 
 /// The flags may be written as `find` has them, with one dash: `-name`.
@@ -17,8 +15,8 @@ pub struct FindArgs {
     #[arg(default_value = "/")]
     pub paths: Vec<PathBuf>,
     /// Name pattern, with `*`, `?` and `[a-z]`. Quote it so that the shell does not expand it.
-    #[arg(long, value_name = "PATTERN", value_parser = parse_glob, allow_hyphen_values = true)]
-    pub name: Option<Glob>,
+    #[arg(long, value_name = "PATTERN", value_parser = parse_pattern, allow_hyphen_values = true)]
+    pub name: Option<Pattern>,
     /// File type.
     #[arg(long = "type", value_name = "KIND", value_enum)]
     pub kind: Option<FileType>,
@@ -96,8 +94,15 @@ impl Comparison {
     }
 }
 
-fn parse_glob(text: &str) -> Result<Glob, Infallible> {
-    Ok(Glob::new(text))
+fn parse_pattern(text: &str) -> Result<Pattern, String> {
+    // `Pattern` takes these two literally, so it would select other files than find(1) does.
+    if text.contains("[^") {
+        return Err("write `[!a-z]` to exclude characters".to_owned());
+    }
+    if text.replace(r"[\]", "").contains('\\') {
+        return Err(r"put a special character in brackets, like `[*]` or `[\]`".to_owned());
+    }
+    Pattern::new(text).map_err(|error| format!("{}: write a pattern like `*.[ch]`, and `[[]` for a bracket", error.msg))
 }
 
 pub fn parse_size(text: &str) -> Result<Comparison, String> {

@@ -100,6 +100,7 @@ fn read(file: &Path) -> Result<Config, Failure> {
     source.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(local)?;
     let parsed = match std::str::from_utf8(&bytes) {
         _ if bytes.len() as u64 > MAX_FILE_BYTES => Err(format!("has more than {}", bytes_text(MAX_FILE_BYTES))),
+        // People edit these files, and editors on Windows add a byte order mark.
         Ok(text) => Config::parse(text.trim_start_matches('\u{feff}')),
         Err(_) => Err("is no text in UTF-8".to_owned()),
     };

@@ -175,9 +175,10 @@ impl Printer {
             }
             return output::object(fields);
         }
-        let size = if self.exact { totals.bytes.to_string() } else { bytes_text(totals.bytes) };
+        let size =
+            if self.exact { format!("{:>10}", totals.bytes) } else { format!("{:>11}", bytes_text(totals.bytes)) };
         let note = if is_complete == Some(false) { "  (incomplete: still being counted)" } else { "" };
-        output::line(format!("{size:>10}  {}{note}", output::shown(path)))?;
+        output::line(format!("{size}  {}{note}", output::shown(path)))?;
         if let Some(beside) = beside {
             beside.print_notes();
         }

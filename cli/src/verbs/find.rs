@@ -5,7 +5,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::{Duration, SystemTime};
 
 use pando_client::{Client, FileKind, Metadata, Visitor, WalkEntry};
-use pando_grammar::glob::Glob;
 
 use crate::args::{Comparison, FileType, FindArgs};
 use crate::failure::{Failure, Failures};
@@ -56,9 +55,9 @@ impl Visitor for Finder<'_> {
 impl Finder<'_> {
     fn is_wanted(&self, found: &WalkEntry) -> bool {
         let Finder { args, .. } = self;
-        let name = found.path.file_name().map_or(&b"/"[..], |name| name.as_bytes());
+        let name = found.path.file_name().unwrap_or("/".as_ref());
         let has_type = args.kind.is_none_or(|kind| kind == FileType::of(found.kind));
-        let has_name = args.name.as_ref().is_none_or(|pattern: &Glob| pattern.matches(name));
+        let has_name = args.name.as_ref().is_none_or(|pattern| pattern.matches(&name.to_string_lossy()));
         if !has_type || !has_name {
             return false;
         }

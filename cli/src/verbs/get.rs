@@ -1,6 +1,6 @@
 //! `pando get`. A file appears under its name all at once: its bytes go to a temporary file beside it, which is then
 //! renamed. Until then, the earlier file of that name stays as it is. An interrupted command removes its temporary
-//! files. A killed command leaves them, `.pando-get-PROCESS-NUMBER`. What is no regular file, such as a pipe or a
+//! files. A killed command leaves them, named `.pando-get-RANDOM`. What is no regular file, such as a pipe or a
 //! terminal, is written directly.
 
 use std::cell::RefCell;

@@ -2,12 +2,11 @@
 
 use std::io;
 use std::path::Path;
-use std::process::Command;
 
-use pando_fuse::MountEntry;
+use pando_fuse::{MountEntry, unmount};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
-use rustix::mount::{UnmountFlags, unmount};
+use rustix::mount::UnmountFlags;
 
 use crate::args::UmountArgs;
 use crate::failure::Failure;
@@ -73,24 +72,12 @@ fn sync(dir: &Path) -> Result<(), Errno> {
 }
 
 fn detach(args: &UmountArgs) -> Result<(), Failure> {
-    if rustix::process::geteuid().is_root() {
-        let mut flags = UnmountFlags::empty();
-        flags.set(UnmountFlags::DETACH, args.lazy || args.force);
-        flags.set(UnmountFlags::FORCE, args.force);
-        return unmount(&args.dir, flags).map_err(|error| failure(args, &error.into()));
-    }
-    // Only root may call umount(2). This program of the package fuse3 does it for the user who has mounted.
-    let mut command = Command::new("fusermount3");
-    command.arg("-u").args(args.lazy.then_some("-z")).arg("--").arg(&args.dir);
-    match command.status() {
-        Ok(status) if status.success() => Ok(()),
-        // The program has printed the reason.
-        Ok(_) => Err(Failure::Printed(1)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err(Failure::Local("fusermount3 is missing: install the package fuse3, or run as root".to_owned()))
-        }
-        Err(error) => Err(Failure::local("fusermount3", &error)),
-    }
+    // Only root can end the calls of programs. For another user, a detached mount would silently stay in use.
+    let is_forced = args.force && rustix::process::geteuid().is_root();
+    let mut flags = UnmountFlags::empty();
+    flags.set(UnmountFlags::DETACH, args.lazy || is_forced);
+    flags.set(UnmountFlags::FORCE, is_forced);
+    unmount(&args.dir, flags).map_err(|error| failure(args, &error))
 }
 
 fn failure(args: &UmountArgs, error: &io::Error) -> Failure {

@@ -7,7 +7,6 @@ use pando::for_tests::{
     Args, Command, Comparison, DEFAULT_DATA, FileType, MirrorTarget, SubtreeName, UpArgs, parse_bytes, parse_days,
     parse_files, parse_mode, parse_place, parse_size, parse_subtree, parse_target, with_long_flags,
 };
-use pando_grammar::glob::Glob;
 
 #[test]
 fn the_definitions_are_consistent() {
@@ -21,13 +20,28 @@ fn modes_are_octal() {
 }
 
 #[test]
+fn find_refuses_patterns_that_would_select_other_files_than_in_the_shell() {
+    let parse = |pattern| Args::try_parse_from(["pando", "find", "--name", pattern]).map_err(|error| error.to_string());
+    for (pattern, advice) in [("[^a]*", "[!a-z]"), (r"a\*", "[*]"), ("[a", "[[]"), ("a**b", "*.[ch]")] {
+        assert!(parse(pattern).unwrap_err().contains(advice), "{pattern}");
+    }
+    let many_stars = "a*".repeat(100) + "b";
+    for (pattern, name, other) in
+        [("[!a]?", "bß", "ab"), (r"[*][\]", r"*\", r"a\"), (&many_stars, &("a".repeat(254) + "b"), &"a".repeat(255))]
+    {
+        let Some(Command::Find(find)) = parse(pattern).unwrap().command else { panic!("no find") };
+        assert!(find.name.is_some_and(|parsed| parsed.matches(name) && !parsed.matches(other)), "{pattern}");
+    }
+}
+
+#[test]
 fn find_understands_the_flags_that_users_know() {
     let line = ["pando", "find", "/a", "-name", "*.rs", "-type", "f", "-size", "+1k", "-mtime", "-7", "-print0"];
     let Some(Command::Find(find)) = Args::parse_from(with_long_flags(line.into_iter().map(OsString::from))).command
     else {
         panic!("no find")
     };
-    assert_eq!((find.name, find.kind, find.print0), (Some(Glob::new("*.rs")), Some(FileType::File), true));
+    assert_eq!((find.name, find.kind, find.print0), ("*.rs".parse().ok(), Some(FileType::File), true));
     assert_eq!((find.size, find.mtime), (Some(Comparison::More(1024)), Some(Comparison::Less(7))));
     assert_eq!(parse_size("10c"), Ok(Comparison::Equal(10)));
     assert!(parse_size("+").is_err() && parse_days("x").is_err() && parse_size("").is_err());

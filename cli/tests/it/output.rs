@@ -30,14 +30,14 @@ fn modes_and_sizes_read_as_usual() {
     assert_eq!(mode_text(FileKind::File, 0o4644), "-rwSr--r--");
     assert_eq!(
         (bytes_text(1023), bytes_text(1536), bytes_text(5 << 30)),
-        ("1023 B".into(), "1.5 KiB".into(), "5.0 GiB".into())
+        ("1023 B".into(), "1.50 KiB".into(), "5.00 GiB".into())
     );
 }
 
 #[test]
 fn the_bar_names_files_bytes_and_rate() {
     let second = Duration::from_secs(1);
-    assert_eq!(counts_text((3, 2048), (10, 4096), 2 * second), "3 of 10 files, 2.0 KiB of 4.0 KiB, 1.0 KiB/s");
+    assert_eq!(counts_text((3, 2048), (10, 4096), 2 * second), "3 of 10 files, 2.00 KiB of 4.00 KiB, 1.00 KiB/s");
     assert_eq!(counts_text((30, 0), (10, 0), second), "30 of 30 files, 30/s");
     assert_eq!(counts_text((0, 0), (0, 0), Duration::ZERO), "0 of 0 files, 0/s");
 }
@@ -49,5 +49,5 @@ fn the_sum_counts_what_is_done() {
     progress.add_found(1);
     assert_eq!(progress.sum(), "0 files");
     progress.add_done(2048);
-    assert_eq!((progress.sum().as_str(), progress.done()), ("1 file (2.0 KiB)", (1, 2048)));
+    assert_eq!((progress.sum().as_str(), progress.done()), ("1 file (2.00 KiB)", (1, 2048)));
 }

@@ -30,7 +30,7 @@ Flags, configuration files, settings and `loadgen` all accept these formats.
 | duration | `500ms`, `2s`, `1.5h`, `1h 30m`, `7d`, `6mo`, `1y` | A plain number uses the default unit of the flag or setting, usually seconds. `m` means minutes, and `M` is refused. A month is 30.44 days. |
 | address | `10.0.0.1:7100`, `mon1`, `[::1]:7100` | A mon's default port is 7100. Separate several mons with commas. |
 | path in the cluster | `/ml/data` | Starts at the cluster's root, even without a leading `/`, and [even inside a mount](mount.md#commands-inside-a-mount). |
-| local path in a flag or file | `/srv/mon`, `~/mon` | `~` is your home directory, unless the literal path exists in the current directory. |
+| local path in a flag or file | `/srv/mon`, `~/mon` | `~` is your home directory. Write `./~/mon` for a directory with the name `~`. |
 
 `--config` takes a TOML file whose keys are the daemon's flags, with `_` for `-`. `--bootstrap`, `--recover`,
 `--accept-data-loss` and `--stop-with-stdin` are flags only. [deploy.md](deploy.md) has examples.

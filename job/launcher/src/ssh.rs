@@ -5,11 +5,8 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-
-use pando_grammar::glob::Glob;
 
 const SYSTEM_DIR: &str = "/etc/ssh";
 /// The most files that a configuration may have.
@@ -41,7 +38,10 @@ fn with_included(main: &Path, home: &Path) -> BTreeSet<PathBuf> {
         for pattern in included_patterns(&String::from_utf8_lossy(&fs::read(&file).unwrap_or_default())) {
             // A relative path begins at the main file, also in an included one.
             let pattern = pattern.strip_prefix("~/").map_or(main.with_file_name(pattern), |rest| home.join(rest));
-            waiting.extend(expand(&pattern));
+            match pattern.to_str().map(glob::glob) {
+                Some(Ok(paths)) => waiting.extend(paths.flatten()),
+                _ => waiting.push(pattern),
+            }
         }
     }
     files
@@ -56,22 +56,6 @@ fn included_patterns(text: &str) -> Vec<&str> {
         }
     }
     patterns
-}
-
-/// Returns the paths that match a pattern.
-fn expand(pattern: &Path) -> Vec<PathBuf> {
-    let mut paths = vec![PathBuf::new()];
-    for part in pattern {
-        let text = part.to_string_lossy();
-        if !text.contains(['*', '?', '[']) {
-            paths.iter_mut().for_each(|path| path.push(part));
-            continue;
-        }
-        let glob = Glob::new(&text);
-        let entries = paths.iter().flat_map(|dir| fs::read_dir(dir).into_iter().flatten().flatten());
-        paths = entries.filter(|entry| glob.matches(entry.file_name().as_bytes())).map(|entry| entry.path()).collect();
-    }
-    paths
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use pando_job_tree::Disk;
 use pando_proto::Errno;
 use rustix::fs::{FallocateFlags, fallocate};
 
-/// The places after `cache_dir` and `$TMPDIR`. The first one is rarely in memory.
-const USUAL_DIRS: [&str; 2] = ["/var/tmp", "/tmp"];
+/// The place if neither `cache_dir` nor `$TMPDIR` names one. In contrast to `/tmp`, it is rarely in memory.
+const DEFAULT_DIR: &str = "/var/tmp";
 
 pub struct SpillFile {
     file: Arc<File>,
@@ -24,13 +24,8 @@ pub struct SpillFile {
 impl SpillFile {
     pub fn create(cache_dir: Option<&Path>) -> Result<Self, MountError> {
         let temporary = std::env::var_os("TMPDIR").map(PathBuf::from).filter(|dir| dir.is_absolute());
-        let named = cache_dir.map(Path::to_owned).or(temporary);
-        let created = match &named {
-            Some(dir) => tempfile::tempfile_in(dir),
-            None => tempfile::tempfile_in(USUAL_DIRS[0]).or_else(|_| tempfile::tempfile_in(USUAL_DIRS[1])),
-        };
-        let dir = named.unwrap_or_else(|| USUAL_DIRS[1].into());
-        created
+        let dir = cache_dir.map(Path::to_owned).or(temporary).unwrap_or_else(|| DEFAULT_DIR.into());
+        tempfile::tempfile_in(&dir)
             .map(|file| Self { file: Arc::new(file), floor: None })
             .map_err(|error| MountError::NoLocalRoom(dir, error))
     }

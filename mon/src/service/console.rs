@@ -199,10 +199,8 @@ async fn list_usage(
     visitor: Visitor,
     Query(Directory { subtree, path }): Query<Directory>,
 ) -> Answer<mon::ListUsageResponse> {
-    let byte = |at: usize| u8::from_str_radix(path.get(at..at + 2)?, 16).ok();
-    let path: Option<Vec<u8>> = (0..path.len()).step_by(2).map(byte).collect();
-    let path =
-        path.ok_or_else(|| HttpRefusal(StatusCode::BAD_REQUEST, "write the path in hexadecimal digits".to_owned()))?;
+    let path = hex::decode(path)
+        .map_err(|_| HttpRefusal(StatusCode::BAD_REQUEST, "write the path in hexadecimal digits".to_owned()))?;
     let request = visitor.request("ListUsage", mon::ListUsageRequest { subtree, path: path.into() })?;
     Ok(Json(visitor.admin.list_usage(request).await?.into_inner()))
 }

@@ -10,7 +10,6 @@ pub mod address;
 #[cfg(feature = "programs")]
 pub mod config_file;
 pub mod duration;
-pub mod glob;
 pub mod http;
 pub mod network;
 #[cfg(feature = "programs")]

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
 
-/// Replaces a leading `~` by the home directory. An existing path in a directory with the name `~` stays in use.
+/// Replaces a leading `~` by the home directory.
 pub fn expand_home(path: &Path) -> Result<PathBuf, String> {
-    expand(path, Path::new(""), std::env::home_dir())
+    expand(path, std::env::home_dir())
 }
 
 /// The variable that names the file of a credential.
@@ -25,13 +25,9 @@ pub fn parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| expand_home(&path))
 }
 
-fn expand(path: &Path, current_dir: &Path, home: Option<PathBuf>) -> Result<PathBuf, String> {
+fn expand(path: &Path, home: Option<PathBuf>) -> Result<PathBuf, String> {
     let shown = path.display();
     if !path.as_os_str().as_encoded_bytes().starts_with(b"~") {
-        return Ok(path.to_owned());
-    }
-    if current_dir.join(path).exists() {
-        tracing::warn!("`{shown}` stays in use below the current directory, not the home directory: write ./{shown}");
         return Ok(path.to_owned());
     }
     match (path.strip_prefix("~"), home) {
@@ -45,11 +41,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tilde_is_the_home_directory_unless_the_path_exists() {
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(dir.path().join("~/old")).unwrap();
-        let expand = |path: &str| expand(path.as_ref(), dir.path(), Some("/home/u".into()));
-        for (path, expanded) in [("~/mon", "/home/u/mon"), ("~/old", "~/old"), ("a/~", "a/~"), ("./~/b", "./~/b")] {
+    fn only_a_leading_tilde_is_the_home_directory() {
+        let expand = |path: &str| expand(path.as_ref(), Some("/home/u".into()));
+        for (path, expanded) in [("~/mon", "/home/u/mon"), ("a/~", "a/~"), ("./~/b", "./~/b")] {
             assert_eq!(expand(path), Ok(expanded.into()));
         }
         assert!(expand("~other/mon").unwrap_err().contains("whole path"));

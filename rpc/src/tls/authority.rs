@@ -2,7 +2,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -12,6 +12,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData as _,
 };
+use tempfile::{NamedTempFile, PersistError};
 
 use super::credential::{DAEMON_DNS_NAME, Parts, common_name, date, identity_of};
 use super::credential_file::read_secret;
@@ -80,15 +81,17 @@ fn authority_params(name: &str) -> Result<CertificateParams, Error> {
     Ok(params)
 }
 
-/// Writes a file that only its owner can read, and passes its temporary path to `publish`. So readers never see a part.
-fn write_secret(path: &Path, text: &str, publish: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
-    let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).and_then(|()| publish(&temporary));
-    // After a rename, the temporary file does not exist any more.
-    let _ = fs::remove_file(&temporary);
-    written?;
-    crate::directory::sync(path.parent().unwrap_or(path))
+/// Writes a file that only its owner can read, and lets `publish` give it its name. So readers never see a part.
+fn write_secret(
+    dir: &Path,
+    text: &str,
+    publish: impl FnOnce(NamedTempFile) -> Result<File, PersistError>,
+) -> io::Result<()> {
+    let mut file = NamedTempFile::new_in(dir)?;
+    file.write_all(text.as_bytes())?;
+    file.as_file().sync_all()?;
+    publish(file)?;
+    crate::directory::sync(dir)
 }
 
 impl Authority {
@@ -103,13 +106,12 @@ impl Authority {
     pub fn create(dir: &Path) -> Result<Self, Error> {
         let key = new_key()?;
         // Two authorities in one file need different names.
-        let suffix: String = key.der_bytes().iter().rev().take(8).map(|byte| format!("{byte:02x}")).collect();
+        let suffix = hex::encode(key.der_bytes().last_chunk::<8>().expect("a public key has more than 8 bytes"));
         let params = authority_params(&format!("Pando authority {suffix}"))?;
         let certificate = params.self_signed(&key).map_err(cannot_sign)?.pem();
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(|error| cannot_write(dir, &error))?;
         let path = dir.join(KEY_FILE);
-        // In contrast to a rename, a link never replaces the key of an earlier authority.
-        match write_secret(&path, &(key.serialize_pem() + &certificate), |written| fs::hard_link(written, &path)) {
+        match write_secret(dir, &(key.serialize_pem() + &certificate), |file| file.persist_noclobber(&path)) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 let dir = dir.display();
                 return Err(invalid(format!("{dir} has an authority already: `pando secure issue` adds credentials")));
@@ -177,8 +179,7 @@ impl Authority {
         self.record(&identity)?;
         let path = self.path_of(name);
         let text = key.serialize_pem() + &certificate.pem() + &self.certificate;
-        write_secret(&path, &text, |written| fs::rename(written, &path))
-            .map_err(|error| cannot_write(&path, &error))?;
+        write_secret(&self.dir, &text, |file| file.persist(&path)).map_err(|error| cannot_write(&path, &error))?;
         Ok(Issued { path, identity })
     }
 

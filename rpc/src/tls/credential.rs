@@ -89,7 +89,7 @@ pub(super) fn identity_of(certificate: &CertificateDer<'_>) -> Result<Identity, 
     let name = common_name(certificate)?;
     Role::in_name(&name).map_err(|cause| format!("has a wrong common name: {cause}"))?;
     let content = decode(certificate)?.tbs_certificate().clone();
-    let digits: String = content.serial_number().as_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+    let digits = hex::encode(content.serial_number().as_bytes());
     let serial = parse_serial(&digits).map_err(|_| "has no valid serial number: issue a new one".to_owned())?;
     let [begins, expires] =
         [content.validity().not_before, content.validity().not_after].map(|it| it.to_unix_duration().as_secs());

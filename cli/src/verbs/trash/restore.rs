@@ -122,8 +122,8 @@ fn print_commands(entries: &[PlannedEntry], args: &RestoreArgs, destination: &Pa
 
 /// Returns a word as a shell reads it.
 fn quoted(word: &str) -> String {
-    let is_plain = word.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+=:@".contains(it));
-    if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
+    // Only a NUL cannot be quoted, and no path has one.
+    shlex::try_quote(word).unwrap_or(word.into()).into_owned()
 }
 
 fn print_plan(session: &Session, plan: &RestorePlan<'_>) -> Result<(), Failure> {

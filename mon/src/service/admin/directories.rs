@@ -206,7 +206,7 @@ fn describe_child(map: &ClusterMap, parent: SubtreeId, dir: Ino, child: ChildUsa
     let root = map.children(parent).find(|(_, subtree)| subtree.parent_dir == Some(dir) && subtree.name == child.name);
     DirectoryUsage {
         name: short_text(&child.name),
-        name_hex: child.name.iter().map(|byte| format!("{byte:02x}")).collect(),
+        name_hex: hex::encode(&child.name),
         usage: child.usage,
         ..root.map(|(id, subtree)| describe(map, id, subtree)).unwrap_or_default()
     }

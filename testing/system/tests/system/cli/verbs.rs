@@ -117,7 +117,7 @@ fn searches(mons: &str) {
     assert_eq!(sums(&["/search"]).iter().map(|sum| sum.3).collect::<Vec<_>>(), [1, 2, 3, 4], "the innermost first");
     assert_eq!(sums(&["-d", "1", "/search"]).len(), 2);
     assert_eq!(sums(&["/search/one.rs"]), [("/search/one.rs".to_owned(), 10, 1, 0)]);
-    assert_eq!(run(&["du", "-s", "/search"]).trim(), "3.0 KiB  /search");
+    assert_eq!(run(&["du", "-s", "/search"]).trim(), "3.00 KiB  /search");
     assert_eq!(failure(&pando(mons, &["du", "/none"])).0, 1);
     run(&["rm", "-r", "/search"]);
 }
@@ -197,7 +197,7 @@ fn cache(mons: &str) {
     assert_eq!(limit(), json!({"path": "/", "bytes": 0, "automatic": true}));
     stdout(&pando(mons, &["inline", "set", "/", "inherit"]));
     let text = stdout(&pando(mons, &["cache", "mds.0"]));
-    assert!(text.contains("of 256.0 MiB") && text.contains(" %"), "{text}");
+    assert!(text.contains("of 256.00 MiB") && text.contains(" %"), "{text}");
     assert_eq!(failure(&pando(mons, &["cache", "mds.5"])).0, 1, "there is no such rank");
 }
 
@@ -219,11 +219,11 @@ fn cluster(mons: &str) {
     stdout(&pando(mons, &["mkdir", "-p", "/inline/below"]));
     assert_eq!(
         stdout(&pando(mons, &["inline", "get", "/inline"])),
-        "8.0 KiB (the setting inline_limit of the cluster)\n"
+        "8.00 KiB (the setting inline_limit of the cluster)\n"
     );
     stdout(&pando(mons, &["inline", "set", "/inline", "16KiB"]));
-    assert_eq!(stdout(&pando(mons, &["inline", "get", "/inline"])), "16.0 KiB (set on this directory)\n");
-    assert_eq!(stdout(&pando(mons, &["inline", "get", "/inline/below"])), "16.0 KiB (set on /inline)\n");
+    assert_eq!(stdout(&pando(mons, &["inline", "get", "/inline"])), "16.00 KiB (set on this directory)\n");
+    assert_eq!(stdout(&pando(mons, &["inline", "get", "/inline/below"])), "16.00 KiB (set on /inline)\n");
     let found = objects(&stdout(&pando(mons, &["inline", "get", "/inline/below", "--json"]))).remove(0);
     assert_eq!((&found["bytes"], &found["directory"]), (&16384.into(), &"/inline".into()));
     for bad in ["-1", "much", "257K"] {
