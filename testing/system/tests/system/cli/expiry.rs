@@ -4,25 +4,7 @@ use crate::cli::mount_scripts::run_script;
 
 #[test]
 fn r164_a_rule_is_previewed_carried_out_shown_and_imported() {
-    run_script(
-        r#"start_cluster
-        says() { ! "${@:2}" 2>message && grep "$1" message; }
-        pando mkdir -p /cache/d
-        for name in d/old new; do head -c 3000 /dev/zero | pando put - /cache/$name; done
-        says 'needs a unit' pando expiry set /cache --size 400
-        says ambiguous pando expiry set /cache --age 1M
-        says 'no expiry rule of its own' pando expiry rm /cache
-        pando expiry set /cache --size 4K -n >plan; grep /cache/d/old plan; fails grep /cache/new plan
-        pando stat /cache/d/old
-        pando expiry set /cache --age 7d; pando expiry set /cache --size 4K
-        wait_for fails pando stat /cache/d/old
-        pando stat /cache/new
-        pando status | grep '/cache.*after 7d; oldest first above 4'
-        says 'pando expiry rm' pando rm -r /cache
-        pando --json expiry ls >before; pando config export >exported
-        pando expiry rm /cache; pando config import exported
-        pando --json expiry ls | cmp before"#,
-    );
+    run_script(include_str!("expiry/r164_a_rule_is_previewed_carried_out_shown_and_imported.sh"));
 }
 
 const HELPERS: &str = r#"start_cluster; mkdir src
@@ -34,18 +16,8 @@ const HELPERS: &str = r#"start_cluster; mkdir src
 #[test]
 fn r164_a_change_shows_what_is_due_and_a_removal_needs_a_yes_for_the_rule_above() {
     run_script(&format!(
-        r#"{HELPERS}
-        pando mkdir -p /cache/keep; put 3000 /cache/keep/old; put 3000 /cache/keep/new
-        for answer in n ''; do fails script -qec "$PANDO expiry set /cache/keep --size 4K" shown <<<"$answer"; grep 'Delete 1 files' shown; done
-        fails pando expiry ls /cache/keep
-        pando expiry set /cache/keep --age 9d; pando expiry set /cache --size 4K | fails grep Due
-        for change in 'rm /cache/keep' 'set /cache/keep --age none'; do
-          pando expiry $change -n >plan; grep /cache/keep/old plan; grep 'by the rule of /cache: files 1' plan
-          says 'the rule of /cache would delete' pando expiry $change
-        done
-        pando stat /cache/keep/old; pando --json expiry rm /cache/keep --yes | grep '"due_files":1'
-        wait_for fails pando stat /cache/keep/old; pando stat /cache/keep/new
-        script -qec "$PANDO expiry set /cache --size 1K" shown <<<y; wait_for fails pando stat /cache/keep/new"#
+        "{HELPERS}\n{}",
+        include_str!("expiry/r164_a_change_shows_what_is_due_and_a_removal_needs_a_yes_for_the_rule_above.sh")
     ));
 }
 

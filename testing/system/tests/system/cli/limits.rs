@@ -28,21 +28,7 @@ fn r88_the_renames_of_one_team_leave_subtrees_for_all_others() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r88_each_command_that_needs_a_subtree_finds_room_in_a_full_map() {
-    run_script(
-        r#"start_cluster --mds 2; pando setting set balancer_mode off
-        pando mkdir /target /quota /trash /tracked /snapshot /schedule /source /base; mkdir job
-        pando subtree split /target
-        for dir in $(seq 40); do pando mkdir /$dir; pando mv /$dir /target/$dir; done
-        when_full() { pando setting set max_subtrees $(pando --json subtree ls | wc -l); pando "$@"; }
-        when_full quota set /quota --files 1
-        when_full trash on /trash
-        when_full du --track /tracked
-        when_full snapshot create /snapshot
-        when_full snapshot schedule /schedule --every 1h --keep 1d
-        when_full clone /source /clone
-        when_full run /base --at job --promote -- touch built; pando stat /base/built
-        pando fsck"#,
-    );
+    run_script(include_str!("limits/r88_each_command_that_needs_a_subtree_finds_room_in_a_full_map.sh"));
 }
 
 #[test]
@@ -62,18 +48,8 @@ fn r88_nested_and_pinned_subtrees_of_renames_leave_room_too() {
 #[ignore = "slow: .ci/run runs it"]
 fn a_right_follows_no_symlink_and_a_mount_without_a_right_to_write_is_read_only() {
     run_script(&format!(
-        r#"{TEAMS}
-        pando mkdir /other/secret; as one ln -s /other /one/link
-        for path in /one/link /one/link/ /one/link/secret /one/link/../other; do
-          fails pando user add one --path $path 2>message; grep 'is a symlink' message
-        done
-        fails as one ls /other/secret
-
-        name=$(printf 'x\033[2J'); pando mkdir "/one/$name"; pando user add reader --path /one/../one; mkdir a
-        as reader mount "/one/$name" a >output &
-        wait_for test -s output; fails grep $'\033' output
-        findmnt -no OPTIONS "$PWD/a" | grep ^ro,
-        as reader mount --if-not-mounted "/one/$name" a"#
+        "{TEAMS}\n{}",
+        include_str!("limits/a_right_follows_no_symlink_and_a_mount_without_a_right_to_write_is_read_only.sh")
     ));
 }
 

@@ -32,18 +32,7 @@ fn r146_the_drill_of_the_manual_works_between_two_authorities() {
         let block = manual.split(heading).nth(1).unwrap().split("```").nth(1).unwrap();
         block.strip_prefix("sh").unwrap().replace("a1", "$PANDO_MONS").replace("b1", "$B").replace("\n# ", "\nstep #")
     };
-    let before = r#"start_cluster --secure --mds 3; start_b --secure --mds 3; ln -s data/credentials a; ln -s data-b/credentials b
-        pando --credential a/admin.root.pem setting set acl on; b --credential b/admin.root.pem setting set acl on
-        start_mount A nodev,credential=a/admin.root.pem; PANDO_MONS=$B start_mount B nodev,credential=b/admin.root.pem
-        make_tree A/home; setfacl -m u:77:r,d:g:5:rx A/home/deep; mknod A/home/null c 1 3; cp -a A/home first
-        steps=0; step() { case $((steps += 1)) in
-          1) echo unsent >A/home/unsent; pando umount A; kill -9 $cluster; fails wait $cluster ;;
-          2) are_equal first B/home; [ $(du -k B/home/sparse | cut -f 1) -lt 5000 ]; echo work >B/home/deep/work; mv B/home/deep B/home/moved
-             start_cluster --secure --mds 3; start_mount A nodev,credential=a/admin.root.pem
-             says 'was promoted' mirror --credential a/mirror.pem --to-credential b/mirror.pem --every 1m ;;
-          3) are_equal B/home A/home; grep unsent A/home/.snapshots/before-mirror-*/unsent; echo last >B/home/last ;;
-          4) are_equal B/home A/home; echo back >A/home/back ;;
-        esac >&2; }"#;
+    let before = include_str!("mirror/r146_the_drill_of_the_manual_works_between_two_authorities.sh");
     let after = r#"are_equal A/home B/home; [ $(grep -c ': sent 1 file (5 B) in' rounds) = 3 ]
         at_a mirror status | grep '^/home  *source'; at_b --json mirror status /home | grep '"role":"target"'
         pando --credential a/admin.root.pem user add watcher --viewer --dir a; pando --credential a/watcher.pem mirror status /home | grep source
@@ -56,22 +45,7 @@ fn r146_the_drill_of_the_manual_works_between_two_authorities() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r146_a_service_outlasts_an_outage_and_a_kill_and_its_age_shows_a_hang() {
-    run_with_sites(
-        r#"start_cluster; start_b; b setting set session_timeout_millis 5s; pando mkdir /home
-        serve() { "$PANDO" --timeout 3 mirror run /home pando://$B/home --every 1s --bandwidth 1M --http 127.0.0.1 2>log & service=$!; }
-        has_arrived() { b cat /home/.snapshots/$(b --json mirror status /home | sed 's/.*"state":"\([^"]*\)".*/\1/')/$1; }
-        # A local file takes one request. From a pipe, a round could see the temporary name of `put`.
-        echo text >small; send() { pando put small /home/$1; wait_for has_arrived $1; }
-        metric() { curl -s $(grep -om1 'http.*metrics' log) | grep "^pando_mirror_$1"; }
-        serve; send first; metric 'sent_files_total 1$'
-        kill -9 $cluster_b; wait_for metric 'failed_rounds_total [2-9]'; [ $(pando snapshot ls /home | grep -c mirror-) -le 2 ]
-        start_b; send second
-        kill -STOP $service; is_old() { "$@" --json mirror status /home | grep -E '"age_seconds":([3-9]|[0-9]{2})'; }
-        wait_for is_old pando; wait_for is_old b
-        kill -9 $service; serve; send third
-        b put small /home/own; fails wait $service; grep -x '+ own' log
-        b rm /home/own; serve; send fourth; kill $service; wait $service"#,
-    );
+    run_with_sites(include_str!("mirror/r146_a_service_outlasts_an_outage_and_a_kill_and_its_age_shows_a_hang.sh"));
 }
 
 #[test]
@@ -102,20 +76,7 @@ fn a_wrong_target_is_refused_and_nothing_changes() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r146_a_full_target_keeps_its_base_and_goes_on_with_more_room() {
-    run_with_sites(
-        r#"mkdir data-b; mount -t tmpfs -o size=600M tmpfs data-b; start_cluster; start_b; start_mount a; PANDO_MONS=$B start_mount b
-        make_tree a/home; base=$(mirror | cut -d : -f 1); head -c 20M /dev/urandom >a/home/new
-        wait_for leave_free data-b 20
-        names_others() { b df | grep 'Other programs'; }; wait_for names_others
-        for _ in 1 2; do says ENOSPC mirror; done; warns 'has stopped' pando; warns 'has stopped' b
-        b mirror status /home | grep $base; are_equal {a,b}/home/.snapshots/$base
-        rm data-b/other; wait_for mirror; are_equal a/home b/home
-        # A rename within a reached quota needs no room.
-        b quota set /home/deep --files 5; is_reached() { b mkdir /home/deep/x && b rm -r /home/deep/x && return 1 || true; }; wait_for is_reached
-        mv a/home/deep/er a/home/deep/est; mirror
-        touch a/home/deep/more; rm a/home/new; says EDQUOT mirror; [ ! -e b/home/new ]
-        b quota set /home/deep --files 1000; wait_for mirror; are_equal a/home b/home"#,
-    );
+    run_with_sites(include_str!("mirror/r146_a_full_target_keeps_its_base_and_goes_on_with_more_room.sh"));
 }
 
 #[test]
@@ -150,20 +111,7 @@ fn r146_the_next_round_frees_what_was_deleted_at_a_full_source() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r147_a_damaged_file_stops_no_other_and_verify_mends_a_copy() {
-    run_with_sites(
-        r#"start_cluster; start_b; pando mkdir /home
-        put() { { echo "mark of $1"; head -c 200K /dev/urandom; } >file; pando put file /home/$2; }
-        rot() { for file in $(grep -rla "mark of $2" $1/*/extents); do
-          echo rot | dd of=$file bs=1 seek=$(($(grep -abom 1 "mark of $2" $file | cut -d : -f 1) + 100)) conv=notrunc; done; }
-        put first one; cp file first; mirror; kill $cluster_b; wait $cluster_b; rot data-b first; start_b
-        says EIO b cat /home/one; mirror --verify; b cat /home/one | cmp - first
-
-        put second one; put third two; kill $cluster; wait $cluster; rot data second; start_cluster
-        says '^one: ' mirror; warns 'skips some files' b
-        partial=$(b --json mirror status /home | jq -r .partial_state)
-        b cat /home/.snapshots/$partial/one | cmp - first; b cat /home/.snapshots/$partial/two | cmp - file
-        pando rm /home/one; mirror; pando mirror status | grep 'current$'"#,
-    );
+    run_with_sites(include_str!("mirror/r147_a_damaged_file_stops_no_other_and_verify_mends_a_copy.sh"));
 }
 
 #[test]

@@ -22,48 +22,13 @@ fn run(script: &str) {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r137_a_base_its_snapshots_and_its_clones_share_one_cache() {
-    run(r#"start_cluster --secure; export PANDO_CREDENTIAL=$PWD/data/credentials/admin.root.pem
-        # The kernel of the writer has the pages already.
-        remount /; make_dataset m/d; (cd m/d; find . -type f | xargs md5sum) >sums
-        pando --json warm m/d | grep '"dropped_bytes":[0-9]'; wait_for only_hits /d
-        used() { du -sb disk | cut -f1; }; before=$(used)
-        pando snapshot create /d one; pando clone /d/.snapshots/one /clone; pando snapshot create /clone two
-        for tree in /d /d/.snapshots/one /clone /clone/.snapshots/two; do wait_for only_hits $tree; done
-        mkdir job; pando run /d --at job -o cache_dir=disk/cache -- md5sum --quiet -c $PWD/sums
-        [ $(used) -lt $((before + 20000)) ]
-        # Changes that keep the size and the time reach the base, and not its snapshot.
-        start_mount a; remount /d
-        for file in large medium flat/aaa; do
-          cat m/$file >/dev/null; touch -r a/d/$file time; echo new | dd of=a/d/$file conv=notrunc; touch -r time a/d/$file
-          pando cat /d/$file | cmp - m/$file
-        done
-        remount /d; before=$(used); wait_for only_hits /d/.snapshots/one; [ $(used) -lt $((before + 20000)) ]
-        chmod 600 a/d/medium; pando user add guest --path /d --root-squash --dir data/credentials
-        remount /d credential=data/credentials/guest.pem; says denied cat m/medium; cat m/flat/aab
-        [ $(total disk_cache_hit) = 0 ]; cat m/large >/dev/null; exec 7<m/large
-        pando user revoke guest; wait_for fails timeout -s KILL 3 dd if=/dev/fd/7 of=/dev/null bs=4K count=1 iflag=direct"#);
+    run(include_str!("mount_disk_cache/r137_a_base_its_snapshots_and_its_clones_share_one_cache.sh"));
 }
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r137_a_damaged_full_frozen_or_vanished_disk_costs_only_hits() {
-    run(r#"start_cluster; fill; mkdir disk; truncate -s 40M image; mkfs.ext4 -q image; mount -o loop image disk
-        wait_for only_hits /d
-        for pack in disk/cache/*/*.pack; do echo damage | dd of=$pack bs=1 seek=4300 conv=notrunc; done
-        remount /d; read_all; [ $(total disk_cache_faults) != 0 ]; wait_for only_hits /d
-        # A copy of the image is the disk after a power cut.
-        remount /d; wait_for rm -r disk/cache; read_all; cp image cut; pkill -KILL -f '^[^ ]*pando mount'; umount -il m
-        wait_for fails total none; wait_for umount disk; mount -o loop cut disk; wait_for only_hits /d
-        remount /d; wait_for rm -r disk/cache; fails cp /dev/zero disk/filler; read_all
-        pando warm m 2>message; grep 'has not kept' message; grep 'disk cache' m.log; rm disk/filler; wait_for only_hits /d
-        rm disk/cache/*/*.pack; trap 'fsfreeze -u disk' EXIT; fsfreeze -f disk
-        timeout 60 pando warm m; read_all; remount /d; timeout 60 pando warm m
-        # The job comes last, because its namespace keeps a copy of `m` until the disk answers.
-        # It creates the file for its own changes on that disk, so the disk freezes after its start.
-        fsfreeze -u disk; mkdir job
-        timeout -s KILL 60 sh -c '(pando run /d --at job -o cache_dir=disk/cache -- sh -c "fsfreeze -f $PWD/disk; wc large" && echo ended) 2>&1 | grep ended'
-        fsfreeze -u disk; trap - EXIT
-        wait_for only_hits /d; remount /d; wait_for umount disk; read_all; pando warm m; [ -z "$(ls disk)" ]"#);
+    run(include_str!("mount_disk_cache/r137_a_damaged_full_frozen_or_vanished_disk_costs_only_hits.sh"));
 }
 
 #[test]

@@ -4,20 +4,7 @@ use crate::cli::mount_scripts::run_script;
 
 #[test]
 fn fstab_lines_mount_once_and_remount() {
-    run_script(
-        r#"start_cluster; mkdir a
-        echo "$PANDO_MONS:/ $PWD/a pando ro,nodiratime,lazytime,default_permissions,_netdev,rw 0 0" >fstab
-        for _ in 1 2; do env -i "$(command -v mount)" --fstab fstab --all; done
-        mount -t pando "$PANDO_MONS:/" a
-        [ "$(findmnt -no FSTYPE a)" = fuse.pando ]
-        touch a/file
-        mount -o remount,ro a; fails touch a/file
-        mount -o remount,rw a; touch a/file
-        [ "$(df --output=iavail a | tail -1)" -gt 0 ]
-        umount a
-        fails mount -t pando -o nonsense "$PANDO_MONS:/" a
-        mount -s -t pando -o nonsense "$PANDO_MONS:/" a"#,
-    );
+    run_script(include_str!("mount_habits/fstab_lines_mount_once_and_remount.sh"));
 }
 
 #[test]
@@ -79,22 +66,7 @@ fn systemd_hears_of_the_start_when_the_servers_have_come() {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn a_mount_also_waits_for_a_mon_that_stops_during_its_start() {
-    run_script(
-        r#"export PANDO_MONS=127.0.0.1:$port; mkdir a
-        pando daemon mon --listen $PANDO_MONS --data-dir mon --bootstrap --replicas 1 --expected-osds 1
-        pando daemon mon --listen $PANDO_MONS --data-dir mon & mon=$!
-        wait_for pando setting set lease_millis 60s
-        pando daemon osd --data-dir osd &
-        pando daemon mds & rank=$!
-        wait_for pando mkdir -p /d; kill -STOP $rank; wait_for is_paused $rank
-        # The mount has its session, and waits for its root. Its next call goes to the mon.
-        pando mount --background -o wait /d a & mount=$!
-        wait_for sh -c 'pando session ls | grep "mount of"'
-        kill -STOP $mon; wait_for is_paused $mon; kill -CONT $rank
-        # This call gives up later than one of the mount.
-        fails pando --timeout 13s ls /; kill -CONT $mon
-        wait $mount; touch a/f; pando umount a"#,
-    );
+    run_script(include_str!("mount_habits/a_mount_also_waits_for_a_mon_that_stops_during_its_start.sh"));
 }
 
 #[test]

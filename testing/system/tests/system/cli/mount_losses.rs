@@ -4,21 +4,7 @@ use crate::cli::mount_hand_over::WITH_WORKERS;
 use crate::cli::mount_scripts::run_script;
 
 /// `start_job NAME` starts a session that runs each line of the FIFO `NAME`, and `in_job NAME COMMAND` sends one.
-const WITH_JOBS: &str = r#"
-start_job() { mkfifo $1 $1.end; setsid bash -c "while read -r line <$1; do bash -ec \"\$line\"; echo \$? >$1.end; done" & }
-in_job() { echo "$2" >$1; return $(<$1.end); }
-in_writer() { in_job writer "$1"; }
-# The job writes a result, and the mount stops before it has sent that. A busy machine needs further attempts.
-lose_result() {
-  echo old >a/out/result; echo >>a/out/result; sync a; local worker=$(worker) outcome=0
-  in_writer "echo new >>a/out/result; kill -STOP $worker"
-  "$@"; pando cat /out/result | fails grep new || outcome=1
-  kill -CONT $worker; return $outcome
-}
-evict() { pando session evict $(pando session ls | awk '/mount of/ { print $1 }'); }
-start_cluster; start_mount a; mkdir a/out; start_job writer; start_job bystander
-in_job bystander 'echo before >a/out/other; sync a'
-"#;
+const WITH_JOBS: &str = include_str!("mount_losses/with_jobs.sh");
 
 /// Checks the consequences of a loss that `cause` brings about while the mount is stopped.
 fn check_loss(cause: &str) {

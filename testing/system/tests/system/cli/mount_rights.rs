@@ -5,38 +5,12 @@ use crate::cli::mount_scripts::run_script;
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r62_capabilities_and_user_namespaces_count() {
-    run_script(
-        r#"start_cluster; start_mount a; start_mount synced sync
-        with() { as_user --inh-caps +$1 --ambient-caps +$1 "${@:2}"; }
-        for dir in a/one synced/other; do
-          mkdir $dir; touch $dir/file; install -d -o 1234 -g 1234 -m 555 $dir/own
-          fails as_user touch $dir/new; fails as_user chmod 640 $dir/file; fails as_user touch $dir/own/file
-          with dac_override touch $dir/new
-          with fowner chmod 640 $dir/file
-          with chown chown 77 $dir/file
-          with dac_override rm $dir/file
-          as_user unshare --map-root-user touch $dir/own/file
-          [ "$(stat -c %u $dir/new $dir/own/file | uniq)" = 1234 ]
-        done
-        sync a"#,
-    );
+    run_script(include_str!("mount_rights/r62_capabilities_and_user_namespaces_count.sh"));
 }
 
 #[test]
 fn r62_a_former_owner_gets_no_rights_from_what_the_kernel_remembers() {
-    run_script(
-        r#"start_cluster; start_mount a; start_mount b; mkdir sidecar
-        unshare --pid --kill-child pando mount -o allow_other / sidecar &
-        wait_for mountpoint -q sidecar
-        for dir in a sidecar; do
-          install -o 1234 -g 1234 /dev/null $dir/file
-          # The descriptor keeps the inode with its old owner in the kernel.
-          exec 7>>$dir/file
-          chown 0:0 b/file
-          fails as_user unshare --map-root-user ./syscalls setuid 7
-          [ "$(stat -c %a b/file)" = 755 ]
-        done"#,
-    );
+    run_script(include_str!("mount_rights/r62_a_former_owner_gets_no_rights_from_what_the_kernel_remembers.sh"));
 }
 
 #[test]

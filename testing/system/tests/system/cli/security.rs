@@ -227,19 +227,7 @@ fn an_own_intermediate_authority_works_and_its_root_is_not_trusted() {
         return;
     }
     let dir = tempfile::tempdir().unwrap();
-    let script = r#"
-        umask 077
-        sign() { # NAME ISSUER KEY EXTENSIONS
-          openssl req -new -nodes -newkey $3 -keyout $1.key -subj "/O=Example/CN=$1" |
-            openssl x509 -req -days 90 -CA $2.crt -CAkey $2.key -out $1.crt -extfile <(printf "$4")
-          cat root.crt $1.crt cluster.crt $1.key >$1.pem
-        }
-        openssl req -x509 -nodes -newkey ed25519 -keyout root.key -out root.crt -subj /CN=root
-        sign cluster root rsa:2048 'basicConstraints=critical,CA:true'
-        sign mon.1 cluster ed25519 'extendedKeyUsage=clientAuth,serverAuth\nsubjectAltName=DNS:pando.internal'
-        sign admin.inside cluster rsa:2048 'extendedKeyUsage=clientAuth'
-        sign admin.outside root ed25519 'extendedKeyUsage=clientAuth'
-    "#;
+    let script = include_str!("security/an_own_intermediate_authority_works_and_its_root_is_not_trusted.sh");
     stdout(&Command::new("bash").args(["-eo", "pipefail", "-c", script]).current_dir(dir.path()).output().unwrap());
     let data = dir.path().join("mon");
     let flags = ["mon", "--listen", "127.0.0.1:0", "--data-dir", text(&data)];
@@ -251,29 +239,5 @@ fn an_own_intermediate_authority_works_and_its_root_is_not_trusted() {
 
 #[test]
 fn r173_a_port_beyond_loopback_needs_a_credential_or_a_trusted_network() {
-    run_script(
-        r#"in_own_network() {
-          ip link set lo up; ip address add 10.77.0.1/32 dev lo
-          export PANDO_MONS=10.77.0.1
-          mon='daemon mon --data-dir mon --listen 10.77.0.1'
-          up='up --json --osds 1 --data up --mon-port 0 --http 10.77.0.1:0'
-          pando $mon --bootstrap --replicas 1
-          says 'pando secure init.*--trusted-network' pando $mon
-          says '--secure.*--trusted-network' pando $up; [ ! -e up ]
-
-          # The flag, the key and the variable mean the same.
-          pando $mon --trusted-network &
-          echo 'trusted_network = true' >osd.toml
-          pando daemon osd --config osd.toml --data-dir osd --listen 10.77.0.1 &
-          PANDO_TRUSTED_NETWORK=true pando daemon mds --listen 10.77.0.1 &
-          wait_for pando mkdir -p /d
-
-          # A data directory stays secured, so its third start needs neither flag.
-          for flag in --trusted-network --secure ''; do
-            : >up.json; pando $up $flag >up.json &
-            wait_for grep -q //10.77.0.1 up.json; kill $!; wait $!
-          done
-        }
-        export -f in_own_network says wait_for; unshare --net bash -eux -c in_own_network"#,
-    );
+    run_script(include_str!("security/r173_a_port_beyond_loopback_needs_a_credential_or_a_trusted_network.sh"));
 }
