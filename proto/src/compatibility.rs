@@ -1,18 +1,15 @@
-//! Test that the protos still contain all that the releases had, for their clients and for their stored records.
+//! Test that the protos still contain all that release 0.6 had, for its programs and for the stored records of all releases.
 
 use std::collections::BTreeSet;
 
 use prost::Message as _;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-/// Results of [`list_items`] at the commits of the releases. No line of the files may ever change.
-const OLD_ITEMS: [&str; 5] = [
-    include_str!("../tests/data/2d855d9.txt"),
-    include_str!("../tests/data/ffe3315.txt"),
-    include_str!("../tests/data/5e152c7b.txt"),
-    include_str!("../tests/data/40230585.txt"),
-    include_str!("../tests/data/7d2f19a1.txt"),
-];
+/// Result of [`list_items`] at release 0.6, which has all items of the earlier releases. No line of the file may change.
+const OLD_ITEMS: &str = include_str!("../tests/data/7d2f19a1.txt");
+/// Fields that only mons before 0.6 read, and that were never stored. Their numbers are reserved.
+const RETIRED_FIELDS: [&str; 2] =
+    ["pando.mon.v1.HeartbeatRequest.total_bytes = ", "pando.mon.v1.HeartbeatRequest.used_bytes = "];
 
 /// Returns one line for each method, message, field and enum value of Pando's packages.
 fn list_items() -> BTreeSet<String> {
@@ -54,8 +51,7 @@ fn list_types(scope: &str, messages: &[DescriptorProto], enums: &[EnumDescriptor
 #[test]
 fn methods_fields_and_values_keep_their_numbers_names_and_types() {
     let items = list_items();
-    for release in OLD_ITEMS {
-        let missing: Vec<&str> = release.lines().filter(|line| !items.contains(*line)).collect();
-        assert!(missing.is_empty(), "removed or changed:\n{}", missing.join("\n"));
-    }
+    let is_retired = |line: &str| RETIRED_FIELDS.iter().any(|field| line.starts_with(field));
+    let missing: Vec<&str> = OLD_ITEMS.lines().filter(|line| !items.contains(*line) && !is_retired(line)).collect();
+    assert!(missing.is_empty(), "removed or changed:\n{}", missing.join("\n"));
 }

@@ -1,4 +1,4 @@
-"""Programs that use `pandofs` as it was at 5e152c7b and 40230585. If one fails, change the package, and not this file."""
+"""A program that uses `pandofs` as it was in release 0.6. If it fails, change the package, and not this file."""
 
 import pickle
 from datetime import datetime
@@ -14,7 +14,12 @@ def size_of(path, content):
     return path, len(content)
 
 
-def test_a_program_of_5e152c7b_gets_its_results(cluster, top):
+def test_a_program_of_0_6_gets_its_results(cluster, top, tmp_path):
+    use_files_and_snapshots(cluster, top)
+    use_permissions_and_rollbacks(cluster, f"{top}/more", tmp_path)
+
+
+def use_files_and_snapshots(cluster, top):
     assert isinstance(pandofs.__version__, str)
     options = {"timeout": DEADLINE, "uid": 0, "gid": 0, "groups": (), "auto_mkdir": True}
     fs = pandofs.PandoFileSystem(cluster.mons.split(","), None, **options)
@@ -54,7 +59,7 @@ def test_a_program_of_5e152c7b_gets_its_results(cluster, top):
     assert fs.ls(top, detail=False) == [f"{top}/{name}" for name in ["copy", "set", "text"]]
 
 
-def test_a_program_of_40230585_gets_its_results(cluster, top, tmp_path):
+def use_permissions_and_rollbacks(cluster, top, tmp_path):
     options = {"umask": 0o027, "as_caller": False, "cache_dir": tmp_path / "cache", "cache_dir_bytes": "64M"}
     fs = pandofs.PandoFileSystem(cluster.mons, timeout=DEADLINE, **options)
     fs.pipe({f"{top}/set/a.txt": b"first", f"{top}/set/b.bin": b"second"})

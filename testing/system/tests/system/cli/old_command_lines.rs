@@ -1,4 +1,4 @@
-//! Command lines, JSON keys and configuration files of the releases from 2d855d9 on, on which scripts rely.
+//! Command lines, JSON keys and configuration files of release 0.6, on which scripts rely.
 
 mod metrics;
 
@@ -57,32 +57,12 @@ fn command_in(dir: &Path, name: &str) -> Command {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
-fn commands_of_2d855d9_keep_their_exit_codes_and_json_keys() {
-    check_commands(include_str!("../../data/2d855d9/commands.txt"));
-}
-
-#[test]
-fn commands_of_ffe3315_keep_their_exit_codes_and_json_keys() {
-    check_commands(include_str!("../../data/ffe3315/commands.txt"));
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn commands_of_5e152c7b_keep_their_exit_codes_and_json_keys() {
-    check_commands(include_str!("../../data/5e152c7b/commands.txt"));
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn commands_of_40230585_keep_their_exit_codes_and_json_keys() {
-    let lines = include_str!("../../data/40230585/commands.txt").lines();
-    check_commands(&Vec::from_iter(lines.filter(|line| cfg!(feature = "s3") || !line.starts_with("s3 "))).join("\n"));
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn commands_of_7d2f19a1_keep_their_exit_codes_and_json_keys() {
-    check_commands(include_str!("../../data/7d2f19a1/commands.txt"));
+fn commands_of_0_6_keep_their_exit_codes_and_json_keys() {
+    std::thread::scope(|scope| {
+        for paragraph in include_str!("../../data/7d2f19a1/commands.txt").split("\n\n") {
+            scope.spawn(|| check_commands(paragraph));
+        }
+    });
 }
 
 /// Returns true if `new` has all keys of `old`, with their values.
@@ -127,14 +107,15 @@ fn check_import(text: &str, preparations: &[&str]) {
     assert!(contains(&serde_json::from_str(&exported).unwrap(), &serde_json::from_str(text).unwrap()), "{exported}");
 }
 
-/// Runs the lines of a file `commands.txt`. The first line starts the cluster.
+/// Runs a paragraph of `commands.txt`. The first line starts the cluster.
 fn check_commands(commands: &str) {
     let socket = TcpListener::bind("127.0.0.1:0").unwrap();
     let commands = commands.replace("ADDRESS", &socket.local_addr().unwrap().to_string());
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join("local")).unwrap();
     std::fs::write(dir.path().join("local/file"), "text").unwrap();
-    let mut lines = data_lines(&commands).map(|line| <[&str; 3]>::try_from(Vec::from_iter(line.split('|'))).unwrap());
+    let lines = data_lines(&commands).filter(|line| cfg!(feature = "s3") || !line.starts_with("s3 "));
+    let mut lines = lines.map(|line| <[&str; 3]>::try_from(Vec::from_iter(line.split('|'))).unwrap());
 
     let [up, _, up_keys] = lines.next().unwrap();
     let up = format!("{up} --json --mon-port 0 --osds 2 --replicas 1 --mds 2 --data data");
@@ -171,36 +152,6 @@ fn check_commands(commands: &str) {
     }
 }
 
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn subcommands_and_options_of_2d855d9_still_exist() {
-    check_options(include_str!("../../data/2d855d9/options.txt"));
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn subcommands_and_options_of_ffe3315_still_exist() {
-    check_options(include_str!("../../data/ffe3315/options.txt"));
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn subcommands_and_options_of_5e152c7b_still_exist() {
-    check_options(include_str!("../../data/5e152c7b/options.txt"));
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn subcommands_and_options_of_40230585_still_exist() {
-    check_options(include_str!("../../data/40230585/options.txt"));
-}
-
-#[test]
-#[ignore = "slow: .ci/run runs it"]
-fn subcommands_and_options_of_7d2f19a1_still_exist() {
-    check_options(include_str!("../../data/7d2f19a1/options.txt"));
-}
-
 /// Returns the options that have an entry in a help text. An entry begins like `  -r, --recursive` or `      --json`.
 fn options_in_help(help: &str) -> BTreeSet<&str> {
     let entries = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
@@ -208,12 +159,13 @@ fn options_in_help(help: &str) -> BTreeSet<&str> {
     names.map(|name| name.trim_end_matches(',')).collect()
 }
 
-/// Checks the lines of a file `options.txt`. An option without an entry in the help may be hidden or an alias, so the
-/// program gets it, followed by an unknown option. That one stops the program before it does anything. An option that no
-/// longer exists would be named instead.
-fn check_options(lines: &str) {
+/// An option without an entry in the help may be hidden or an alias, so the program gets it, followed by an unknown
+/// option. That one stops the program before it does anything. An option that no longer exists would be named instead.
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn subcommands_and_options_of_0_6_still_exist() {
     let dir = tempfile::tempdir().unwrap();
-    for line in data_lines(lines) {
+    for line in data_lines(include_str!("../../data/7d2f19a1/options.txt")) {
         let (options, words): (Vec<&str>, Vec<&str>) = line.split(' ').partition(|word| word.starts_with('-'));
         let run = |options: &[&str]| -> Output {
             command_in(dir.path(), words[0]).args(&words[1..]).args(options).output().unwrap()
@@ -230,33 +182,24 @@ fn check_options(lines: &str) {
 }
 
 #[test]
-fn configuration_files_of_2d855d9_keep_their_keys() {
-    let common = "listen = '127.0.0.1:0'\nadvertise = 'no address'\ncluster_id = '0123456789abcdef0123456789abcdef'";
+fn configuration_files_of_0_6_keep_their_keys() {
+    let common = "listen = '127.0.0.1:0'\nadvertise = 'no address'\ncluster_id = '0123456789abcdef0123456789abcdef'\n\
+                  credential = 'daemon.pem'\nhttp = '127.0.0.1:0'\nhttp_name = 'localhost'\nhttp_cert = 'web.pem'";
     let mon = "id = 1\ndata_dir = 'd'\npeers = { 1 = '127.0.0.1:1' }\nexpected_osds = 3\nreplicas = 3\n\
                metadata_pgs = 4\ndata_pgs = 4\nmetadata_store = 'osds'\ndata_store = 'osds'";
     let osd = "mons = ['127.0.0.1:1']\ndata_dir = 'd'\nengine = 'fjall'\nhost = 'h'\nweight = 1000\n\
-               cache_bytes = 1048576\nfull_ratio_percent = 90";
+               cache_bytes = 1048576\nfull_ratio_percent = 90\ndata_threads = 2\nholds = 'all'";
     let mds = "mons = ['127.0.0.1:1']\nrank = 0\ncache_bytes = 1048576";
-    for (daemon, settings) in [("pando-mon", mon), ("pando-osd", osd), ("pando-mds", mds)] {
-        check_configuration(daemon, &format!("{common}\n{settings}\n"));
-    }
-}
-
-#[test]
-fn configuration_files_of_ffe3315_keep_their_keys() {
-    let common = "listen = '127.0.0.1:0'\nadvertise = 'no address'\ncredential = 'daemon.pem'\n\
-                  http = '127.0.0.1:0'\nhttp_name = 'localhost'\nhttp_cert = 'web.pem'";
     let texts = "mons = '127.0.0.1:1,127.0.0.1:2'\ncache_bytes = '64M'";
-    for (daemon, settings) in [("pando-mon", "data_dir = 'd'"), ("pando-osd", texts), ("pando-mds", texts)] {
+    for (daemon, settings) in [
+        ("pando-mon", mon),
+        ("pando-osd", osd),
+        ("pando-osd", &format!("{texts}\nholds = 'metadata'")),
+        ("pando-osd", &format!("{texts}\nholds = 'data'")),
+        ("pando-mds", mds),
+        ("pando-mds", texts),
+    ] {
         check_configuration(daemon, &format!("{common}\n{settings}\n"));
-    }
-}
-
-#[test]
-fn configuration_files_of_40230585_keep_their_keys() {
-    let common = "listen = '127.0.0.1:0'\nadvertise = 'no address'\nmons = '127.0.0.1:1'";
-    for holds in ["metadata", "data", "all"] {
-        check_configuration("pando-osd", &format!("{common}\nholds = '{holds}'\ndata_threads = 2\n"));
     }
 }
 

@@ -50,47 +50,15 @@ fn run_with_old_cluster(script: &str) {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn disks_of_40230585_keep_their_kinds_and_its_cache_gives_hits() {
-    run_with_old_cluster(
-        r#"[ "$(pando --json osd ls | jq -r .holds | xargs)" = 'metadata data all' ]
-        is_compressed() { pando --json osd ls | jq -es 'all(.saved_bytes > 0)'; }
-        wait_for is_compressed
-        pando get -r /tree/cached expected; mv cache old-cache; mkdir m
-        # A busy machine may delay the disk or a lease. That read fills the cache, so each attempt gets a new copy.
-        only_hits() {
-          rm -rf cache; cp -a old-cache cache
-          pando mount --background -o $metrics,log_file=m.log,cache_dir=cache /tree/cached m && diff -r expected m || exit 1
-          local hits=$(total disk_cache_hit) misses=$(total disk_cache_miss)
-          pando umount m; wait_for fails total none
-          [ $misses = 0 ] && [ $hits -ge $(cat expected/* | wc -c) ]
-        }
-        wait_for only_hits; pando fsck"#,
-    );
+    run_with_old_cluster(include_str!("old_services/disks_of_40230585_keep_their_kinds_and_its_cache_gives_hits.sh"));
 }
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn mirrors_of_40230585_continue_and_their_targets_can_be_promoted() {
-    run_with_old_cluster(
-        r#"target=127.0.0.1:$free_port
-        at_target() { env -u PANDO_CREDENTIAL PANDO_MONS=$target pando "$@"; }
-        at_target up --json --http off --osds 1 --data target --mon-port $free_port >target.json &
-        wait_for test -s target.json
-        status() { at_target --json mirror status /$1 | jq -r "$2"; }
-        round() { pando --json mirror run /sources/$1 pando://$target/$1; }
-        is_copied() { pando get -r /sources/$1 $1.source; at_target get -r /$1 $1.target; diff -r --no-dereference $1.source $1.target; }
-
-        # Both ends know the last state, so the round sends only the one new file.
-        [ $(status complete .state) = $(pando --json mirror status /sources/complete | jq -r .state) ]
-        round complete | jq -e '.files == 1 and .bytes == 100'
-        echo stray | at_target put - /complete/stray; at_target mirror promote /complete
-        [ $(status complete .role) = promoted ]; is_copied complete
-
-        # The round takes the entries of the interrupted one as its own, and removes them.
-        [ $(status interrupted .in_round) = true ]; at_target ls /interrupted | grep '\.pando-mirror-'
-        round interrupted; [ $(status interrupted .in_round) = false ]; is_copied interrupted
-
-        says 'was promoted' round promoted"#,
-    );
+    run_with_old_cluster(include_str!(
+        "old_services/mirrors_of_40230585_continue_and_their_targets_can_be_promoted.sh"
+    ));
 }
 
 #[test]
@@ -99,20 +67,5 @@ fn s3_keys_objects_and_uploads_of_40230585_are_served_as_before() {
     if !cfg!(feature = "s3") {
         return;
     }
-    run_with_old_cluster(
-        r#". "$fixtures/s3.sh"; gateway=127.0.0.1:$free_port
-        env -u PANDO_CREDENTIAL pando s3 serve /buckets --keys keys --listen $gateway &
-        wait_for s3 GET bucket
-        describe_bucket | diff - "$fixtures/s3.txt"
-
-        # The upload has the parts and the headers of the object `in-parts`.
-        complete_upload bucket/unfinished $(s3 GET 'bucket?uploads=' | element UploadId)
-        headers_of() { describe_object bucket/$1 | cut -d' ' -f2- | grep -v ^last-modified; }
-        headers_of in-parts >expected; headers_of unfinished | diff - expected
-        s3 GET 'bucket?uploads=' >uploads; fails grep '<Upload>' uploads
-        pando --json stat /buckets/bucket/unfinished | jq -e '.uid == 1000 and .gid == 1001'
-
-        # A directory that a PUT has made goes with its last key.
-        s3 DELETE bucket/dir/large; says ENOENT pando stat /buckets/bucket/dir"#,
-    );
+    run_with_old_cluster(include_str!("old_services/s3_keys_objects_and_uploads_of_40230585_are_served_as_before.sh"));
 }

@@ -1,32 +1,27 @@
-//! Program that uses the exports of `pando-client` and `pando-local-cluster` as they were at commit 2d855d9.
-//! The modules `ffe3315`, `release_0_4` and `release_0_5` use those that later releases have added.
+//! Program that uses the exports of `pando-client` and `pando-local-cluster` as they were in release 0.6.
 //!
-//! The matches have no wildcard, and the struct literals name each field. If this file no longer compiles, programs of
-//! users break: change the library, and not this file. Only protobuf messages may gain fields.
+//! The matches have no wildcard, and the struct literals name each field. If this program no longer compiles, those of
+//! users break: change the library, and not these files. Only protobuf messages and types that are not exhaustive may grow.
 
 mod cache;
 mod calls;
-mod ffe3315;
-mod release_0_4;
-mod release_0_5;
+mod local_cluster;
+mod quotas;
+mod snapshots;
+mod trash;
 mod types;
+mod whole_files;
 
-use std::collections::BTreeMap;
-use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{ChildStdin, Command, ExitStatus};
 use std::time::Duration;
 
-use pando_client::Client;
-use pando_local_cluster::process::{self, Daemons, Process};
-use pando_local_cluster::servers::{self, Postgres, S3Server};
+use pando_client::{Client, ReconnectingClient, Result};
 use pando_local_cluster::{EngineKind, LocalCluster, MAX_MDS, MIN_MDS_CACHE_BYTES, Options};
-use rustix::process::Signal;
+use pando_test_support::wait::within;
 
 use crate::cluster::with_cluster;
 
-type Environment = Vec<(&'static str, String)>;
+const HOUR: Duration = Duration::from_secs(3600);
 
 fn options() -> Options {
     Options {
@@ -48,7 +43,7 @@ fn options() -> Options {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_program_of_an_earlier_version_compiles_and_gets_its_results() {
+async fn a_program_of_0_6_compiles_and_gets_its_results() {
     let cluster = with_cluster(options(), |mut cluster: LocalCluster, client: Client| async move {
         calls::use_paths(&client).await.unwrap();
         calls::use_attributes(&client).await.unwrap();
@@ -57,65 +52,29 @@ async fn a_program_of_an_earlier_version_compiles_and_gets_its_results() {
         calls::use_sessions(&cluster.mon_addresses()).await.unwrap();
         cache::use_cache(Client::connect(cluster.mon_addresses()).await.unwrap()).await.unwrap();
         client.close().await.unwrap();
-        use_cluster(&mut cluster).await.unwrap();
+        Box::pin(use_features(cluster.mon_addresses())).await.unwrap();
+        local_cluster::use_cluster(&mut cluster).await.unwrap();
         cluster
     });
     cluster.await.shutdown().await;
+    within(local_cluster::use_secured_cluster()).await;
 }
 
-async fn use_cluster(cluster: &mut LocalCluster) -> Result<(), pando_proto::Error> {
-    let ranks: BTreeMap<u32, SocketAddr> = cluster.rank_addresses();
-    assert_eq!(cluster.mds_address(), Some(ranks[&0]));
-    let osds: BTreeMap<u32, SocketAddr> = cluster.osd_addresses();
-    assert!(osds.keys().all(|osd| cluster.commit_stats(*osd).is_some()));
-    assert_eq!(cluster.admin().admin().status().await?.osds_up, 1);
-    assert_eq!(cluster.dead_daemons(), Vec::<String>::new());
-    cluster.stop_mds(0).await?;
-    cluster.start_mds(0).await
-}
+/// Each step continues with the files that the steps before it have left in `/d` or `/e`.
+async fn use_features(mons: Vec<String>) -> Result<()> {
+    let builder = Client::builder(mons).user(0, 0, []).data_threads(0usize);
+    let reconnecting: ReconnectingClient = builder.connect_reconnecting().await?;
+    reconnecting.retry(|client: Client| async move { client.create_dir_all("/d/sub").await }).await?;
+    let client: Client = reconnecting.client().await?;
+    whole_files::use_replacements(&client).await?;
+    quotas::use_quotas(&client).await?;
+    snapshots::use_snapshots(&client).await?;
+    trash::use_trash(&client).await?;
 
-#[expect(dead_code, reason = "other tests run these calls, which take seconds")]
-async fn use_failures(cluster: &mut LocalCluster) -> Result<(), pando_proto::Error> {
-    cluster.kill_osd(0u32).await?;
-    cluster.restart_osd(0u32).await?;
-    cluster.kill_mds(0u32).await?;
-    cluster.restart_mds(0u32).await
-}
-
-#[expect(dead_code, reason = "other tests run these calls, which need programs")]
-fn use_processes(command: &mut Command, environment: Environment) -> io::Result<()> {
-    let _: (PathBuf, bool) = (process::program("pando")?, process::ignores_hangups());
-    let _: Vec<(Signal, i32)> = process::interrupts();
-    process::create_cluster(&[String::new()])?;
-    let mut child = Process::spawn(command)?;
-    let limit: Duration = process::START;
-    let _: usize = child.wait_for_line(limit, |line: &str| line.find(':'))?;
-    let _: (u32, Option<ChildStdin>, bool) = (child.id(), child.take_stdin(), child.has_ended());
-    child.signal(Signal::TERM);
-    let _: [ExitStatus; 2] = [child.end_by(Signal::TERM, limit)?, child.wait(limit)?];
-    child.kill();
-
-    let mut daemons = Daemons::start(1u32).or_else(|_| Daemons::start_with(1u32, "", environment))?;
-    let _: (SocketAddr, &Process) = (daemons.address, &daemons.mon);
-    let _: [&BTreeMap<u32, Process>; 2] = [&daemons.osds, &daemons.mds];
-    daemons.kill_all();
-    daemons.restart_all()?;
-    daemons.start_osd(1u32)?;
-    daemons.start_mds(0u32)
-}
-
-#[expect(dead_code, reason = "other tests run these calls, which need servers")]
-fn use_servers() -> Option<Environment> {
-    servers::wait_until("", || true);
-    let mut postgres = Postgres::start()?;
-    let standby: Postgres = postgres.start_standby();
-    let _: (PathBuf, String, String) = (postgres.data_dir(), postgres.url(&[&standby]), postgres.sql(""));
-    postgres.wait_for("");
-    postgres.set("", "");
-    postgres.kill();
-    postgres.restart();
-    let mut s3 = S3Server::start()?;
-    s3.kill();
-    s3.restart();
-    Some(s3.environment())
+    whole_files::use_puts(&client).await?;
+    quotas::use_limits(&client).await?;
+    snapshots::use_locks_and_rollbacks(&client).await?;
+    snapshots::use_clones(&client).await?;
+    trash::use_restore_plans(&client).await?;
+    reconnecting.close().await
 }

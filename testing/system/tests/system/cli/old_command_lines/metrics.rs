@@ -1,4 +1,4 @@
-//! Names, types and labels of the metrics of the releases from ffe3315 on, on which dashboards and alerts rely.
+//! Names, types and labels of the metrics of release 0.6, on which dashboards and alerts rely.
 
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
@@ -15,12 +15,7 @@ use super::data_lines;
 use crate::cli::mount::{Mounted, can_mount};
 use crate::cli::{Up, pando, stdout, up_command};
 
-const METRICS: &str = concat!(
-    include_str!("../../../data/ffe3315/metrics.txt"),
-    include_str!("../../../data/5e152c7b/metrics.txt"),
-    include_str!("../../../data/40230585/metrics.txt"),
-    include_str!("../../../data/7d2f19a1/metrics.txt")
-);
+const METRICS: &str = include_str!("../../../data/7d2f19a1/metrics.txt");
 const MOUNT_PREFIX: &str = "pando_mount_";
 const MIRROR_PREFIX: &str = "pando_mirror_";
 const GATEWAY_PREFIX: &str = "pando_s3_";
@@ -89,7 +84,7 @@ fn start_service(mons: &str, arguments: &str) -> (Process, String) {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
-fn metrics_of_the_releases_keep_their_names_types_and_labels() {
+fn metrics_of_0_6_keep_their_names_types_and_labels() {
     let dir = tempfile::tempdir().unwrap();
     let up =
         Up::run(up_command(&dir.path().join("data"), &["--http", "127.0.0.1:0", "--osds", "2", "--replicas", "1"]));

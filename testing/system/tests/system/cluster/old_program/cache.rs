@@ -1,12 +1,13 @@
-//! Calls of `Cache` at commit 2d855d9, as a file server makes them.
+//! Calls of `Cache`, as a file server makes them.
 
 use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_client::{
-    AttributeChanges, Cache, CacheOptions, Caller, Client, Covered, FileKind, FileLock, LockKind, OuterCache,
-    RenameMode, Result, XattrMode,
+    AttributeChanges, Cache, CacheContents, CacheOptions, CachedFile, Caller, Client, ClientBuilder, Covered, Errno,
+    FileKind, FileLock, Inode, Loan, LockKind, Metadata, OuterCache, QuotaUsage, ReconnectingCache, RenameMode, Result,
+    SnapshotPath, XattrMode,
 };
 
 /// Outer cache that keeps nothing.
@@ -63,4 +64,57 @@ pub async fn use_cache(client: Client) -> Result<()> {
 #[expect(dead_code, reason = "the call needs a session that has ended")]
 async fn use_ended_cache(new: &Cache, ended: &Cache) {
     new.inherit_losses(ended).await;
+}
+
+pub async fn use_cached_answers(client: Client) -> Result<()> {
+    let root = client.metadata("/").await?.ino();
+    let cache = Cache::start(client, CacheOptions::default(), None).await?;
+    let dir = cache.inode(root, Caller::default());
+    let (file, created) = dir.create(b"file", 0o600).await?;
+    let ino = created.value.ino();
+    file.write(Some(0), Bytes::from("text")).await?;
+    let () = file.order_later_changes();
+    let () = cache.flush().await;
+
+    // These two calls answer only under a lease, which can end at any time on a busy machine.
+    let content: Option<Bytes> = file.cached_content();
+    assert!(content.is_none_or(|content| content == "text"));
+    let listed: Option<Covered<Metadata>> = dir.find_listed(b"file", ino);
+    assert!(listed.is_none_or(|listed| listed.value.len() == 4));
+    assert!(dir.find_listed(b"other", ino).is_none());
+    let CacheContents { inode_bytes, name_bytes, body_bytes, dirty_bytes, leases, .. } = cache.contents();
+    let _: [u64; 4] = [inode_bytes, name_bytes, body_bytes, leases];
+    assert_eq!(dirty_bytes, 0u64);
+
+    let metadata: Metadata = file.uncached().await?.metadata().await?;
+    assert_eq!(file.last_uncached_metadata().map(|last| last.ino()), Some(metadata.ino()));
+    file.inode().access(4u32).await?;
+    let stranger = Caller { uid: 7, gid: 7, ..Caller::default() };
+    assert_eq!(cache.inode(ino, stranger).access(4).await.unwrap_err().errno(), Errno::EACCES);
+    let lock = FileLock { owner: 1, kind: LockKind::Write.into(), start: 0, end: 9, ..FileLock::default() };
+    file.inode().announce_close(lock).await?;
+    drop(file);
+    cache.close().await
+}
+
+#[expect(dead_code, reason = "the tests of mounts run these calls")]
+async fn use_reconnecting_cache(
+    client: Client,
+    builder: ClientBuilder,
+    outer: Option<Arc<dyn OuterCache>>,
+) -> Result<()> {
+    let builder = builder.mounted_path("/d").cache_dir("cache", Some(1u64 << 30));
+    let reconnecting = ReconnectingCache::start(client, builder, CacheOptions::default(), outer).await?;
+    let _: Cache = reconnecting.last_cache();
+    let cache: Cache = reconnecting.cache().await;
+    let dir: Inode<'_> = cache.inode(1u64, Default::default()).with_umask(0o22u32);
+    let _: Vec<QuotaUsage> = dir.quotas().await?;
+    let _: Option<(Metadata, SnapshotPath)> = dir.snapshots().await?;
+    let (mut file, _): (CachedFile, Metadata) = dir.create_unnamed(0o600u32, true).await?;
+    let () = file.mark_running().await;
+    let _: (bool, Option<u64>) = (file.has_lost_content(), file.exclusive_len());
+    let _: Option<FileLock> = file.lock(FileLock::default(), true).await?;
+    let loan: Loan = file.inode().lend().await?;
+    file.inode().borrow(&loan, 0..loan.size()).await?;
+    reconnecting.close().await
 }

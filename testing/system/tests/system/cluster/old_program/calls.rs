@@ -1,4 +1,4 @@
-//! Calls of `Client`, `File` and `Dir` at commit 2d855d9.
+//! Calls of `Client`, `File` and `Dir`.
 
 use std::io;
 use std::path::Path;

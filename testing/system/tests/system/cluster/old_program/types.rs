@@ -1,4 +1,4 @@
-//! Variants and traits of the exported types at commit 2d855d9. The compiler makes most checks of this file.
+//! Variants and traits of the exported types. The compiler makes the checks of this file.
 
 use std::fmt::{Debug, Display};
 use std::hash::Hash;
@@ -6,11 +6,17 @@ use std::path::PathBuf;
 use std::time::SystemTime;
 
 use pando_client::{
-    AttributeChanges, Cache, CacheOptions, CachedFile, Client, ClientBuilder, Coverage, Covered, Dir, DirEntry,
-    DirectoryLimit, Epoch, Errno, Error, File, FileKind, FsStats, InlineLimit, InlineLimitSource, Ino, Inode, Location,
-    LockKind, Metadata, OpenOptions, Rank, ReadDir, ReadDirOptions, Reason, RenameMode, SetTime, SubtreeId, XattrMode,
+    AttributeChanges, Cache, CacheContents, CacheOptions, CachedFile, Client, ClientBuilder, CloneEnd, CloneInfo,
+    CloneLifetime, CloneOptions, Condition, Coverage, Covered, Difference, DifferenceKind, Digest, Dir, DirEntry,
+    DirectoryLimit, Epoch, Errno, Error, File, FileKind, FilePart, FileSource, FsStats, InlineLimit, InlineLimitSource,
+    Ino, Inode, KeptSnapshot, Loan, Location, LockKind, Metadata, OpenOptions, PlannedEntry, PutOptions, QuotaChange,
+    QuotaUsage, Rank, ReadDir, ReadDirOptions, Reason, ReconnectingCache, ReconnectingClient, RenameMode,
+    ReplaceOptions, RestoreChoice, RestoreOptions, RestorePlan, Restored, SetTime, Snapshot, SnapshotCache,
+    SnapshotFile, SnapshotList, SnapshotPath, SnapshotSchedule, SnapshotUsage, SnapshotVersion, SnapshotVersions,
+    StagedFile, SubtreeId, Trash, TrashEntry, Usage, WalkEntry, XattrMode,
 };
-use pando_local_cluster::{EngineKind, LocalCluster, Options, Store};
+use pando_local_cluster::process::Launch;
+use pando_local_cluster::{Access, EngineKind, HttpOptions, LocalCluster, Options, Store};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 
 /// Compiles if the pattern covers all variants of the type.
@@ -31,8 +37,6 @@ macro_rules! assert_traits {
         };
     };
 }
-
-pub(super) use assert_traits;
 
 assert_exhaustive!(FileKind: FileKind::File | FileKind::Directory | FileKind::Symlink | FileKind::Fifo
     | FileKind::Socket | FileKind::CharDevice | FileKind::BlockDevice);
@@ -64,3 +68,18 @@ assert_traits!([ClientBuilder, CachedFile, LocalCluster]: Send + Sync);
 assert_traits!([ReadDir]: tonic::codegen::tokio_stream::Stream<Item = Result<DirEntry, Error>> + Send + Unpin);
 assert_traits!([File]: AsyncRead + AsyncWrite + AsyncSeek + Debug + Send + Sync + Unpin);
 assert_traits!([Error]: std::error::Error + Clone + Eq + Display + Send + Sync + Into<std::io::Error>);
+assert_traits!([Access]: Clone + Debug + Default + Send + Sync);
+assert_traits!([HttpOptions]: Clone + Debug + Eq + Send + Sync);
+assert_traits!([CacheContents]: Copy + Debug + Eq + Send + Sync);
+assert_traits!([Loan, Usage, QuotaChange, DifferenceKind, SnapshotSchedule, Restored]: Copy + Debug + Eq + Send + Sync);
+assert_traits!([Usage, QuotaChange, ReplaceOptions, RestoreOptions, Restored]: Default + Clone);
+assert_traits!([QuotaUsage, Difference, Snapshot, SnapshotList, Trash, TrashEntry, RestoreOptions]: Clone + Debug + Eq + Send + Sync);
+assert_traits!([FilePart, WalkEntry, SnapshotPath, ReconnectingClient, ReconnectingCache, Launch]: Clone + Debug + Send + Sync);
+assert_traits!([ReplaceOptions]: Copy + Debug);
+assert_traits!([DifferenceKind]: Ord);
+assert_traits!([StagedFile]: Debug + Send);
+assert_traits!([CloneEnd, CloneLifetime, CloneOptions, Condition, Digest, RestoreChoice]: Copy + Debug + Eq + Send + Sync);
+assert_traits!([CloneInfo, KeptSnapshot, PlannedEntry, SnapshotUsage, SnapshotVersion, SnapshotVersions]: Clone + Debug + Eq + Send + Sync);
+assert_traits!([CloneOptions, PutOptions, SnapshotUsage, SnapshotVersions]: Default);
+assert_traits!([FileSource, PutOptions]: Clone + Debug + Send + Sync);
+assert_traits!([SnapshotCache, SnapshotFile, RestorePlan<'static>]: Debug + Send + Sync);
