@@ -179,10 +179,7 @@ impl Experiment<'_> {
         self.lab.run("$PANDO put -rp tree /d/tree")?;
         self.cold("ls -lR", delay, &format!("test $(ls -lR m/d/tree | grep -c '^-') = {files}"))?;
         self.pack("tar c", "tree")?;
-        // Earlier releases lack the command.
-        if self.lab.run("$PANDO warm --help").is_ok() {
-            self.cold("pando warm", delay, "$PANDO warm m/d/tree")?;
-        }
+        self.cold("pando warm", delay, "$PANDO warm m/d/tree")?;
         self.cold("pando get -r", delay, "$PANDO get -r /d/tree got")?;
         self.cold("rm -rf", delay, "rm -rf m/d/tree; sync m")?;
         self.lab.run("diff -r tree got; rm -r got; test -z \"$($PANDO ls /d | grep -x tree)\"")

@@ -207,7 +207,7 @@ pub struct Program {
     process: Process,
 }
 
-/// Returns the process that serves the mount of a `pando mount`: its child, or up to release 0.4 the process itself.
+/// Returns the process that serves the mount of a `pando mount`: its child, or the process itself while it has none.
 pub fn worker_of(mount: u32) -> u32 {
     let children = std::fs::read_to_string(format!("/proc/{mount}/task/{mount}/children")).unwrap_or_default();
     children.split_whitespace().last().and_then(|child| child.parse().ok()).unwrap_or(mount)

@@ -277,14 +277,6 @@ impl Cluster {
         }
     }
 
-    /// Returns false for the mounts of release 0.4 and older.
-    pub fn mounts_hand_over(&self) -> bool {
-        self.mounts
-            .iter()
-            .map(|mount| mount.program.process().id())
-            .all(|supervisor| worker_of(supervisor) != supervisor)
-    }
-
     pub fn update_command(&self, client: usize) -> std::process::Command {
         let mut command = child_command(&self.programs.mount, None);
         command.arg("update-mount").arg(&self.mounts[client].dir);

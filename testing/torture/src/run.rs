@@ -111,10 +111,8 @@ pub struct Run<'a> {
     has_load: bool,
     /// The most that compression has saved after a fault.
     saved_bytes: u64,
-    /// `None` if a program is too old for quotas and trashes.
-    teams: Option<Teams>,
-    /// `None` if a program is too old for snapshots.
-    snapshots: Option<Snapshots>,
+    teams: Teams,
+    snapshots: Snapshots,
     /// `None` unless the options ask for all features.
     all_features: Option<AllFeatures>,
     /// `None` unless the options ask for S3, and after the load.
@@ -126,7 +124,7 @@ impl<'a> Run<'a> {
     pub fn start(options: &'a Options, dir: &Path, logs: &Path) -> anyhow::Result<Self> {
         let cluster = Cluster::start(options, dir, logs)?;
         let teams = Teams::set_up(&options.programs.admin, dir)?;
-        let snapshots = Snapshots::set_up(&options.programs.admin, dir)?;
+        let snapshots = Snapshots::new(&options.programs.admin, dir);
         let set_up = || AllFeatures::set_up(&options.programs.admin, &cluster, dir);
         let all_features = options.has_all_features.then(set_up).transpose()?;
         let gateways = options.has_gateways.then(|| Gateways::start(options, &cluster, dir)).transpose()?;
@@ -191,9 +189,6 @@ impl<'a> Run<'a> {
         let options = self.options;
         let end = options.duration;
         let mut kinds = options.faults.clone();
-        if !self.cluster.mounts_hand_over() {
-            kinds.retain(|kind| !matches!(kind, crate::FaultKind::MountUpdated | crate::FaultKind::MountKilled));
-        }
         kinds.retain(|kind| *kind != crate::FaultKind::MountKilled || crate::sandbox::resends_requests());
         for planned in Schedule::new(&kinds, options.seed, options.osds, options.stall_limit, end) {
             let start = self.shared.now() + planned.calm;
@@ -212,9 +207,7 @@ impl<'a> Run<'a> {
                 self.wait_for_write(client)?;
             }
             let fills_disk = matches!(planned.fault, Fault::DiskFull { .. });
-            if let Some(snapshots) = &mut self.snapshots {
-                snapshots.attempt();
-            }
+            self.snapshots.attempt();
             self.use_all_features("a promotion or a rollback", AllFeatures::attempt)?;
             self.cause_fault(planned.fault, planned.duration.min(end - start))?;
             self.check_gateways()?;
@@ -228,12 +221,12 @@ impl<'a> Run<'a> {
     }
 
     fn use_teams(&mut self, subject: &str, step: impl FnOnce(&mut Teams) -> anyhow::Result<()>) -> Result<(), Abort> {
-        let outcome = self.teams.as_mut().map_or(Ok(()), step);
+        let outcome = step(&mut self.teams);
         outcome.map_err(|error| self.fail(subject, "success", format!("{error:#}")))
     }
 
     fn use_snapshots(&mut self, subject: &str, step: fn(&mut Snapshots) -> anyhow::Result<()>) -> Result<(), Abort> {
-        let outcome = self.snapshots.as_mut().map_or(Ok(()), step);
+        let outcome = step(&mut self.snapshots);
         outcome.map_err(|error| self.fail(subject, "success", format!("{error:#}")))
     }
 
@@ -465,8 +458,7 @@ impl<'a> Run<'a> {
         report.seconds = self.shared.now().as_secs_f64();
         report.ops_per_s = rate(report.operations, report.seconds);
         report.extra.insert("seed".into(), self.options.seed.into());
-        report.extra.insert("uses_quotas_and_trash".into(), self.teams.is_some().into());
-        report.extra.insert("snapshots".into(), self.snapshots.as_ref().map_or(0, |it| it.round).into());
+        report.extra.insert("snapshots".into(), self.snapshots.round.into());
         report.extra.insert("saved_bytes".into(), self.saved_bytes.into());
         report.extra.insert("faults".into(), serde_json::to_value(&self.faults)?);
         for mismatch in &report.first_mismatches {

@@ -57,18 +57,9 @@ fn hash_files(top: &Path, below: &Path, hashes: &mut Hashes) -> std::io::Result<
 }
 
 impl Snapshots {
-    /// Returns `None` if a program of the cluster is too old for snapshots.
-    pub fn set_up(pando: &Path, dir: &Path) -> anyhow::Result<Option<Self>> {
+    pub fn new(pando: &Path, dir: &Path) -> Self {
         let admin = Admin(pando.to_owned());
-        let is_supported =
-            admin.json(&["status"])?["feature_level"].as_u64() >= Some(2) && admin.run(&["snapshot", "ls"]).is_ok();
-        Ok(is_supported.then(|| Self {
-            admin,
-            copy: dir.join("snapshot"),
-            round: 0,
-            hashes: Hashes::new(),
-            attempt: None,
-        }))
+        Self { admin, copy: dir.join("snapshot"), round: 0, hashes: Hashes::new(), attempt: None }
     }
 
     /// Returns the path of the last snapshot.

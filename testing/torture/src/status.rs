@@ -26,13 +26,9 @@ pub struct Status {
     ranks_total: u32,
     pgs_degraded: u32,
     pgs_down: u32,
-    #[serde(default)]
     misplaced_copies: u32,
-    #[serde(default)]
     pub saved_bytes: u64,
-    warnings: Vec<String>,
-    /// Older programs have no verdict.
-    health: Option<Health>,
+    health: Health,
 }
 
 #[derive(Debug, Deserialize)]
@@ -94,10 +90,7 @@ impl Status {
         // A round of the mirror that has met a full disk shows as stopped until the next one.
         let expected = ["restarts again and again", "has stopped, and needs a person"];
         let counts = |problem: &String| !expected.iter().any(|text| problem.contains(text));
-        match &self.health {
-            Some(health) => !health.is_healthy && health.problems.iter().any(counts),
-            None => !self.is_complete() || !self.warnings.is_empty(),
-        }
+        !self.health.is_healthy && self.health.problems.iter().any(counts)
     }
 
     /// Returns the answer in one line.
@@ -105,13 +98,8 @@ impl Status {
         let Self { osds_up, ranks_up, pgs_degraded, pgs_down, .. } = self;
         let mut parts =
             vec![format!("{osds_up} OSDs and {ranks_up} ranks up, {pgs_degraded} pgs degraded, {pgs_down} down")];
-        match &self.health {
-            Some(health) => {
-                parts.push(health.verdict.clone());
-                parts.extend_from_slice(&health.problems);
-            }
-            None => parts.extend_from_slice(&self.warnings),
-        }
+        parts.push(self.health.verdict.clone());
+        parts.extend_from_slice(&self.health.problems);
         parts.join("; ")
     }
 }

@@ -35,14 +35,11 @@ fn content_of(size: usize) -> Vec<u8> {
 }
 
 impl Teams {
-    /// Sets the quotas and trashes. Returns `None` if a program of the cluster is too old for them.
-    pub fn set_up(pando: &Path, dir: &Path) -> anyhow::Result<Option<Self>> {
+    /// Sets the quotas and trashes.
+    pub fn set_up(pando: &Path, dir: &Path) -> anyhow::Result<Self> {
         let admin = Admin(pando.to_owned());
         let level = admin.json(&["status"])?["feature_level"].as_u64();
         let teams = Self { admin, tree: dir.join("deleted-tree"), round: 0, has_lasting_trash: level >= Some(5) };
-        if level < Some(2) || teams.admin.run(&["trash", "ls"]).is_err() {
-            return Ok(None);
-        }
         std::fs::create_dir(&teams.tree)?;
         for size in SIZES {
             std::fs::write(teams.tree.join(size.to_string()), content_of(size))?;
@@ -58,7 +55,7 @@ impl Teams {
         if teams.has_lasting_trash {
             teams.admin.run(&["trash", "on", ROOT, "--keep", "5s", "--expire-early"])?;
         }
-        Ok(Some(teams))
+        Ok(teams)
     }
 
     /// Writes a tree, and deletes it.

@@ -6,7 +6,6 @@ mod clones;
 mod cuts;
 mod indexes;
 mod links;
-mod old_sessions;
 mod replacements;
 mod sweep;
 mod versions;

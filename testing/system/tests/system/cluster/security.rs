@@ -215,8 +215,11 @@ async fn r73_a_session_belongs_to_its_identity() {
         let is_foreign = |error: Error| assert_eq!(error.errno, Errno::EPERM, "{error}");
 
         let mut cluster = ClusterServiceClient::new(site.channel("b", "pando.mon.v1"));
-        let request =
-            mon::RegisterClientRequest { nonce: map.sessions[&a.id()].nonce.clone().into(), ..Default::default() };
+        let request = mon::RegisterClientRequest {
+            nonce: map.sessions[&a.id()].nonce.clone().into(),
+            version: Some(pando_mon_client::version()),
+            ..Default::default()
+        };
         assert_ne!(cluster.register_client(request).await.unwrap().get_ref().client_id, a.id().0);
         let (own, _) = site.mons("b").register_client("b").await.unwrap();
         is_foreign(site.mons("b").end_session(a.id(), false).await.unwrap_err());
