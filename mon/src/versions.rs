@@ -1,11 +1,15 @@
 //! [`Versions`]: the programs of the daemons, as the leader knows them, and the feature level that follows (R56).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use pando_cluster_map::{ClusterMap, Command, EndSessions, FEATURE_LEVEL, OLDEST_LEVEL, RaiseFeatureLevel};
 use pando_mon_client::Daemon;
 use pando_proto::mon::{DaemonVersion, Version};
 use pando_proto::{Error, Reason};
+
+/// Pause before a rank or a client asks again. With such a hint, a rank waits as long as for the lease of its predecessor.
+const UPDATE_RETRY_HINT: Duration = Duration::from_millis(200);
 
 /// The last reports of OSDs and ranks.
 #[derive(Debug, Default)]
@@ -64,7 +68,9 @@ pub(crate) fn check_level(needed: u32, program: &str, feature_level: u32) -> Res
     let message = if feature_level < OLDEST_LEVEL {
         format!("this {program} is older than release 0.6, and the mons are newer: update it")
     } else if feature_level < needed {
-        format!("the cluster uses feature level {needed}, and this {program} knows only level {feature_level}: update it")
+        format!(
+            "the cluster uses feature level {needed}, and this {program} knows only level {feature_level}: update it"
+        )
     } else {
         return Ok(());
     };
@@ -73,16 +79,24 @@ pub(crate) fn check_level(needed: u32, program: &str, feature_level: u32) -> Res
 
 /// Lets a rank or a client wait while older programs may still be at work.
 pub(crate) fn check_updated(map: &ClusterMap) -> Result<(), Error> {
-    let text = "the cluster waits until its programs from before release 0.6 have stopped";
-    if map.exists() && map.awaits_update() { Err(Error::new(Reason::Unavailable, text)) } else { Ok(()) }
+    if map.exists() && map.awaits_update() {
+        let text = "the cluster waits until its programs from before release 0.6 have stopped";
+        return Err(Error::new(Reason::Unavailable, text).retry_after(UPDATE_RETRY_HINT));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use pando_cluster_map::{Mon, Osd, Session};
+    use pando_mon_client::MonClient;
     use pando_proto::{ClientId, OsdId};
+    use pando_rpc::{Env, SystemClock};
+    use pando_test_support::wait::{DEADLINE, within};
 
     use super::*;
+    use crate::storage::RaftStorage;
+    use crate::{Config, Storage};
 
     const OSD: Daemon = Daemon::Osd(OsdId(1));
 
@@ -134,5 +148,31 @@ mod tests {
         let ending = Command::EndSessions(EndSessions { client_ids: vec![10, 11, 12] });
         assert_eq!(Versions::default().due_command(&map, &BTreeMap::from([(1, at(FEATURE_LEVEL))])), Some(ending));
         assert!(map.awaits_update());
+    }
+
+    /// Only this crate can write a directory with an old map.
+    #[tokio::test]
+    async fn r56_a_mon_on_an_old_map_ends_old_sessions_before_it_admits_a_client() {
+        let dir = tempfile::tempdir().unwrap();
+        let storage = |name| Storage::Dir(dir.path().join(name));
+        let config = |name| Config::new(1, ([127, 0, 0, 1], 0).into(), storage(name));
+        crate::bootstrap(config("new"), &SystemClock).unwrap();
+        let mut map = RaftStorage::read_committed_map(&dir.path().join("new")).unwrap().unwrap();
+        map.feature_level = 1;
+        for feature_level in 0..=3 {
+            let session = Session { feature_level, since: map.epoch, nonce: vec![1; 16], ..Session::default() };
+            map.sessions.insert(ClientId(map.next_client_id), session);
+            map.next_client_id += 1;
+        }
+        RaftStorage::create(&config("old"), storage("old"), map.mons[&1].raft_id, &map).unwrap();
+
+        let env = Env::system();
+        let mon = crate::start(config("old"), env.clone()).await.unwrap();
+        let mons = MonClient::new(env.net.clone(), vec![mon.address().to_string()]).unwrap().with_limit(DEADLINE);
+        let (_, map) = mons.register_client("new").await.unwrap();
+        assert_eq!(Vec::from_iter(map.sessions.values().map(|session| session.feature_level)), [3, FEATURE_LEVEL]);
+        assert_eq!(map.feature_level, FEATURE_LEVEL);
+        env.shutdown.stop();
+        within(mon.join()).await;
     }
 }

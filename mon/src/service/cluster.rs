@@ -37,6 +37,15 @@ impl Cluster {
         self.0.propose(command).await.map_err(|error| self.0.to_status(error))
     }
 
+    /// Lets the caller wait while older programs may be at work. The own map may be behind, so it can only admit a caller.
+    async fn check_updated(&self) -> Result<(), Status> {
+        if self.0.map.borrow().awaits_update() {
+            let map = self.0.read().await.map_err(|error| self.0.to_status(error))?;
+            check_updated(&map)?;
+        }
+        Ok(())
+    }
+
     /// Refuses an OSD whose data directory has seen a map that the newest one does not continue (R57).
     fn check_history(&self, map: &ClusterMap, seen: MapVersion, uuid: &[u8]) -> Result<(), Error> {
         let known = map.osds.iter().find(|(_, osd)| osd.uuid == uuid).map(|(id, _)| *id);
@@ -100,7 +109,7 @@ impl ClusterService for Cluster {
         let request = request.into_inner();
         self.0.check_cluster(&request.cluster_id)?;
         check_level(self.0.map.borrow().feature_level, "pando-mds", request.version.unwrap_or_default().feature_level)?;
-        check_updated(&self.0.map.borrow())?;
+        self.check_updated().await?;
         let command = Command::RegisterRank(RegisterRank {
             rank: request.rank,
             boot_id: request.boot_id.to_vec(),
@@ -131,7 +140,7 @@ impl ClusterService for Cluster {
         let request = request.into_inner();
         let feature_level = request.version.unwrap_or_default().feature_level;
         check_level(OLDEST_LEVEL, "client", feature_level)?;
-        check_updated(&self.0.map.borrow())?;
+        self.check_updated().await?;
         let command = Command::RegisterClient(RegisterClient {
             nonce: request.nonce.to_vec(),
             description: request.description,

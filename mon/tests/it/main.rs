@@ -6,6 +6,7 @@ mod group;
 mod large_map;
 mod leases;
 mod members;
+mod old_programs;
 mod refusals;
 mod simulated;
 mod simulated_moves;
