@@ -1,4 +1,5 @@
-//! The attributes of the files that `put` and `get` copy. With `-p`, a copy keeps mode, times, owner, group and ACLs.
+//! The attributes of the files that `put` and `get` copy. With `-p`, a copy keeps mode, times, owner, group and ACLs,
+//! and a directory its inline limit.
 //!
 //! The SDK decides what a copy gets. This module reads and sets that on the local disk.
 
@@ -9,10 +10,10 @@ use std::path::Path;
 use std::sync::Once;
 
 use bytes::Bytes;
-use pando_client::Client;
-use pando_client::internal::copy::{self, Attempt, Target};
+use pando_client::internal::copy::{self, Attempt, Content, NewCopy, Target};
+use pando_client::{Client, XattrMode};
 use pando_proto::mds::{FileKind, Xattr};
-use pando_proto::{Errno, acl};
+use pando_proto::{Errno, INLINE_LIMIT_XATTR, PORTABLE_INLINE_LIMIT_XATTR, acl};
 use rustix::fs::{
     AtFlags, CWD, Timespec, Timestamps, XattrFlags, fgetxattr, fremovexattr, fsetxattr, futimens, utimensat,
 };
@@ -25,11 +26,22 @@ const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 /// Attributes of a file, directory or symlink that is copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attributes(copy::Attributes);
+pub struct Attributes {
+    common: copy::Attributes,
+    /// The inline limit of a directory. A local one keeps it in an extended attribute.
+    inline_limit: Option<Bytes>,
+}
 
 fn warn_of_acls(cure: &str) {
     static WARNING: Once = Once::new();
     WARNING.call_once(|| eprintln!("pando: warning: ACLs are not copied: {cure}"));
+}
+
+fn warn_of_inline_limits() {
+    static WARNING: Once = Once::new();
+    WARNING.call_once(|| {
+        eprintln!("pando: warning: inline limits are not copied: the file system has no extended attributes");
+    });
 }
 
 impl Attributes {
@@ -43,32 +55,41 @@ impl Attributes {
         let nanos = |seconds: i64, nanos| seconds.saturating_mul(NANOS_PER_SECOND).saturating_add(nanos);
         let times = Some([nanos(found.atime(), found.atime_nsec()), nanos(found.mtime(), found.mtime_nsec())]);
         let mode = found.mode() & 0o7777;
-        Self(copy::Attributes { kind, mode, uid: found.uid(), gid: found.gid(), times, ..Default::default() })
+        let common = copy::Attributes { kind, mode, uid: found.uid(), gid: found.gid(), times, ..Default::default() };
+        Self { common, inline_limit: None }
     }
 
-    /// Takes the attributes of an open file or directory on this machine, with its ACLs.
+    /// Takes the attributes of an open file or directory on this machine, with its ACLs and its inline limit.
     ///
     /// Errors: fstat(2), fgetxattr(2).
     pub(crate) fn of_file(file: &File) -> io::Result<Self> {
         let mut attributes = Self::of_local(&file.metadata()?);
         let mut buffer = Vec::with_capacity(MAX_XATTR_BYTES);
-        for name in acl::XATTRS {
+        let mut read = |name: &[u8]| {
             buffer.clear();
             match fgetxattr(file, name, rustix::buffer::spare_capacity(&mut buffer)) {
-                Ok(_) => attributes.0.add_acl(name, Bytes::copy_from_slice(&buffer)),
-                Err(rustix::io::Errno::NODATA | rustix::io::Errno::OPNOTSUPP) => {}
-                Err(error) => return Err(error.into()),
+                Ok(_) => Ok(Some(Bytes::copy_from_slice(&buffer))),
+                Err(rustix::io::Errno::NODATA | rustix::io::Errno::OPNOTSUPP) => Ok(None),
+                Err(error) => Err(error),
             }
+        };
+        for name in acl::XATTRS {
+            if let Some(value) = read(name)? {
+                attributes.common.add_xattr(name, value);
+            }
+        }
+        if attributes.common.kind == FileKind::Directory {
+            attributes.inline_limit = read(PORTABLE_INLINE_LIMIT_XATTR.as_bytes())?;
         }
         Ok(attributes)
     }
 
     /// Takes the attributes of something in the cluster.
     pub(crate) fn in_cluster(found: &pando_client::Metadata) -> Self {
-        Self(copy::Attributes::of(found.as_proto(), Vec::new()))
+        Self { common: copy::Attributes::of(found.as_proto(), Vec::new()), inline_limit: None }
     }
 
-    /// Takes the attributes of a file or directory in the cluster, with its ACLs.
+    /// Takes the attributes of a file or directory in the cluster, with its ACLs and its inline limit.
     pub(crate) async fn with_acls(
         client: &Client,
         path: &Path,
@@ -78,7 +99,13 @@ impl Attributes {
         for name in acl::XATTRS.into_iter().filter(|_| found.has_acl()) {
             match client.get_xattr(path, name).await {
                 Err(error) if error.errno() == Errno::ENODATA => {}
-                value => attributes.0.add_acl(name, value?),
+                value => attributes.common.add_xattr(name, value?),
+            }
+        }
+        if found.is_dir() {
+            match client.get_xattr(path, INLINE_LIMIT_XATTR).await {
+                Err(error) if error.errno() == Errno::ENODATA => {}
+                value => attributes.inline_limit = Some(value?),
             }
         }
         Ok(attributes)
@@ -86,12 +113,13 @@ impl Attributes {
 
     /// Returns the mode for a new copy that belongs to this user, if that is known.
     pub(crate) fn plain_mode(&self, uid: Option<u32>) -> u32 {
-        self.0.plain_mode(uid, None)
+        self.common.plain_mode(uid, None)
     }
 
     /// Refuses ACLs that the cluster would refuse, before the copy begins.
     pub(crate) fn check_for(&self, client: &Client, original: &Path) -> Result<(), Failure> {
-        if client.map().allows_acls() && self.0.xattrs.iter().any(|xattr| xattr.value.len() > acl::MAX_VALUE_BYTES) {
+        if client.map().allows_acls() && self.common.xattrs.iter().any(|xattr| xattr.value.len() > acl::MAX_VALUE_BYTES)
+        {
             return Err(
                 Failure::from(pando_proto::Error::explained(Errno::EINVAL, acl::TOO_LARGE.to_owned())).at(original)
             );
@@ -101,11 +129,35 @@ impl Attributes {
 
     /// Sets the attributes of a copy in the cluster, as far as the user may. `follow` selects the target of a symlink.
     pub(crate) async fn set_in_cluster(&self, client: &Client, path: &Path, follow: bool) -> Result<(), Failure> {
-        if self.0.has_acls() && !client.map().allows_acls() {
+        self.warn_if_acls_are_off(client);
+        Target::at(client, path, follow)?.set_allowed(&self.common).await?;
+        Ok(())
+    }
+
+    /// Creates a small file or a symlink in the cluster, with the attributes that the user may set. Returns false if the
+    /// name exists.
+    pub(crate) async fn create_in_cluster(&self, client: &Client, path: &Path, bytes: Bytes) -> Result<bool, Failure> {
+        self.warn_if_acls_are_off(client);
+        let new = NewCopy { attributes: self.common.clone(), ..NewCopy::default() };
+        match copy::create(&Target::at(client, path, false)?, Content::Bytes(bytes), &new).await {
+            Err(error) if error.errno() == Errno::EEXIST => Ok(false),
+            outcome => Ok(outcome.map(|_| true)?),
+        }
+    }
+
+    /// Gives a directory in the cluster the inline limit, if the user may. The limit applies to the files that follow.
+    pub(crate) async fn set_inline_limit(&self, client: &Client, dir: &Path) -> Result<(), Failure> {
+        let Some(limit) = &self.inline_limit else { return Ok(()) };
+        match client.set_xattr(dir, INLINE_LIMIT_XATTR, limit, XattrMode::Set).await {
+            Err(error) if error.errno() == Errno::EPERM => Ok(()),
+            outcome => Ok(outcome?),
+        }
+    }
+
+    fn warn_if_acls_are_off(&self, client: &Client) {
+        if self.common.has_acls() && !client.map().allows_acls() {
             warn_of_acls("ask an administrator for `pando setting set acl on`");
         }
-        Target::at(client, path, follow)?.set_allowed(&self.0).await?;
-        Ok(())
     }
 
     /// Sets the attributes of an open file or directory on this machine, as far as this process may.
@@ -115,6 +167,13 @@ impl Attributes {
         // The copy may have inherited ACLs from its directory. Most file systems report no error otherwise.
         for name in acl::XATTRS {
             let _ = fremovexattr(file, name);
+        }
+        // This needs the permission to write, which the copy may lose with its mode.
+        if let Some(limit) = &self.inline_limit {
+            match fsetxattr(file, PORTABLE_INLINE_LIMIT_XATTR, limit, XattrFlags::empty()) {
+                Err(rustix::io::Errno::OPNOTSUPP) => warn_of_inline_limits(),
+                outcome => outcome?,
+            }
         }
         let attempt = self.set_owner_and_mode(file)?;
         for Xattr { name, value } in attempt.xattrs {
@@ -147,7 +206,7 @@ impl Attributes {
 
     /// Sets owner and group as far as this process may. Returns the attempt that has worked.
     fn give_to_owner(&self, chown: impl Fn(Option<u32>, Option<u32>) -> io::Result<()>) -> io::Result<Attempt> {
-        let [exact, with_group, with_neither] = self.0.attempts();
+        let [exact, with_group, with_neither] = self.common.attempts();
         for attempt in [exact, with_group] {
             match chown(attempt.uid, attempt.gid) {
                 // EINVAL: a container has no such user.
@@ -164,7 +223,7 @@ impl Attributes {
             tv_sec: nanos.div_euclid(NANOS_PER_SECOND),
             tv_nsec: nanos.rem_euclid(NANOS_PER_SECOND) as _,
         };
-        let [last_access, last_modification] = self.0.times?.map(timespec);
+        let [last_access, last_modification] = self.common.times?.map(timespec);
         Some(Timestamps { last_access, last_modification })
     }
 }

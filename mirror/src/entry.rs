@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::try_join;
 use pando_client::File;
 use pando_client::internal::Node;
-use pando_cluster_map::Feature;
+use pando_client::internal::copy::Settings;
 use pando_mds_core::snapshots::shown_number;
 use pando_proto::Ino;
 use pando_proto::mds::{Attr, DataHome, Digest, DirEntry, EntryDetails, FileKind, Xattr};
@@ -26,11 +26,6 @@ pub(crate) struct Entry {
     pub listed: DirEntry,
     /// The extended attributes, sorted by name. Only listings bring them along.
     details: OnceCell<EntryDetails>,
-}
-
-/// Returns the mode as stat(2) shows it, the user and the group.
-pub(crate) fn permissions(attr: &Attr) -> [u32; 3] {
-    [attr.mode_with_acl.unwrap_or(attr.mode), attr.uid, attr.gid]
 }
 
 fn snapshot_of(dir: &Node) -> u32 {
@@ -158,7 +153,7 @@ impl Entry {
     /// Returns true if owner, mode, ACLs and extended attributes are equal.
     pub async fn has_permissions_of(&self, other: &Self) -> Result<bool> {
         let (own, of_other) = try_join(self.details(), other.details()).await?;
-        Ok(permissions(&self.attr) == permissions(&other.attr) && own.xattrs == of_other.xattrs)
+        Ok(Settings::of(&self.attr) == Settings::of(&other.attr) && own.xattrs == of_other.xattrs)
     }
 
     /// Returns true if all attributes that a mirror compares are equal.
@@ -188,7 +183,7 @@ impl Entry {
     }
 
     fn has_times_of(&self, other: &Self) -> bool {
-        let facts = |it: &Attr| (it.kind, it.ctime, it.mtime, it.nlink, permissions(it));
+        let facts = |it: &Attr| (it.kind, it.ctime, it.mtime, it.nlink, Settings::of(it));
         self.is_inode_of(other) && facts(&self.attr) == facts(&other.attr)
     }
 

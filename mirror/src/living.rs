@@ -3,19 +3,18 @@
 //! Each request names a directory by its number, and at most one name in it. So none follows a symlink.
 
 use bytes::Bytes;
-use pando_client::internal::{Node, copy, last_metadata};
-use pando_cluster_map::Feature;
+use pando_client::File;
+use pando_client::internal::Node;
+use pando_client::internal::copy::{self, Settings};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::put_file_request::Content;
-use pando_proto::mds::{
-    Attr, Condition, Digest, FileKind, LinkRequest, OpenFlag, RenameMode, RenameRequest, Target, Xattr,
-};
-use pando_proto::{Errno, Reason, acl, shown};
+use pando_proto::mds::{Attr, Condition, Digest, LinkRequest, RenameMode, RenameRequest, Target, Xattr};
+use pando_proto::{Errno, PORTABLE_INLINE_LIMIT_XATTR, acl, shown};
 
-use crate::entry::{Entry, permissions};
+use crate::entry::Entry;
 use crate::error::{MirrorError, Result};
-use crate::own_names::{PREFIX, Proof, UNFINISHED_MODE};
-use crate::request::{request, stat, wrong_answer};
+use crate::own_names::{PREFIX, Proof};
+use crate::request::{request, wrong_answer};
 use crate::transfer::{Transfer, count};
 
 /// The way in which a new file gets its content.
@@ -59,7 +58,7 @@ fn interference(known: &Entry) -> MirrorError {
 /// Returns the attributes of a file. Fails unless they are as the snapshot has them, apart from so many renames.
 async fn check_attributes(place: &Node, known: &Entry, renames: u64) -> Result<Attr> {
     let found = Entry::of(place).await?;
-    let facts = |it: &Attr| (it.kind, it.birth_time, it.size, it.mtime, it.digest, permissions(it));
+    let facts = |it: &Attr| (it.kind, it.birth_time, it.size, it.mtime, it.digest, Settings::of(it));
     let is_unchanged = match known.own_version() {
         _ if known.has_writer() || facts(&found.attr) != facts(&known.attr) => false,
         Some(version) => found.attr.version <= version + renames,
@@ -108,34 +107,17 @@ pub(crate) async fn remove_file(
     }
 }
 
-async fn put(place: &Node, content: Content, digest: Digest) -> Result<Option<Attr>> {
-    let condition = Some(Condition::ABSENT);
-    let content = Some(content);
-    Ok(request!(place, PutFile, PutFileRequest { content, mode: UNFINISHED_MODE, digest: Some(digest), condition })?
-        .attr)
-}
-
 pub(crate) async fn remove_dir(place: &Node) -> Result<()> {
     request!(place, Rmdir, RmdirRequest {}).map(drop)
 }
 
-/// Returns a new inode by its number, without the ACLs that it has inherited.
-async fn without_acls(dir: &Node, name: &[u8], created: Option<Attr>) -> Result<Node> {
-    let created = created.ok_or_else(wrong_answer)?;
-    let inode = dir.child(name, created.ino);
-    if created.mode_with_acl.is_some() {
-        copy::Target::of(&inode).remove_acls().await?;
-    }
-    Ok(inode)
-}
-
-/// Creates a directory that only root may enter.
-pub(crate) async fn create_dir(dir: &Node, name: &[u8], digest: Option<Digest>) -> Result<Node> {
-    let created = match digest {
-        Some(digest) => put(&dir.below(name), Content::Directory(true), digest).await?,
-        None => request!(&dir.below(name), Mkdir, MkdirRequest { mode: UNFINISHED_MODE })?.attr,
-    };
-    without_acls(dir, name, created).await
+/// Creates a directory that only root may enter. Of the `wanted` one, it has only the digest and the inline limit so far.
+pub(crate) async fn create_dir(dir: &Node, name: &[u8], wanted: Option<&Entry>) -> Result<Node> {
+    let xattrs = if let Some(wanted) = wanted { &wanted.details().await?.xattrs[..] } else { &[] };
+    let inline_limit = xattrs.iter().find(|xattr| xattr.name == PORTABLE_INLINE_LIMIT_XATTR).cloned();
+    let digest = wanted.and_then(|wanted| wanted.attr.digest);
+    let ino = Box::pin(copy::create_dir(&copy::Target::of(&dir.below(name)), digest, inline_limit)).await?;
+    Ok(dir.child(name, ino))
 }
 
 /// Creates the clone of an entry that is no directory. Returns its number.
@@ -144,69 +126,41 @@ pub(crate) async fn share_file(place: &Node, wanted: &Entry) -> Result<u64> {
     Ok(request!(place, CloneTree, CloneTreeRequest { source })?.attr.ok_or_else(wrong_answer)?.ino)
 }
 
-/// Creates the copy of an entry that is no directory. No name ever shows a part of its content. Returns its number.
+/// Creates the copy of an entry that is no directory. Returns its number.
 pub(crate) async fn create_file(transfer: &Transfer, dir: &Node, name: &[u8], wanted: &Entry) -> Result<u64> {
-    let place = &dir.below(name);
-    let Attr { kind, device, size, .. } = wanted.attr;
-    let mode = UNFINISHED_MODE;
-    let created = match wanted.attr.kind() {
-        FileKind::File if size > dir.client().map().inline_limit() => {
-            return Box::pin(create_large(transfer, dir, name, wanted)).await;
-        }
-        FileKind::File => match create_small(transfer, place, wanted).await {
-            Err(MirrorError::Call(error)) if error.reason() == Reason::TooLargeForInline => {
-                return Box::pin(create_large(transfer, dir, name, wanted)).await;
-            }
-            created => created?,
-        },
-        FileKind::Symlink => {
-            let link_target = wanted.details().await?.link_target.clone();
-            request!(place, Symlink, SymlinkRequest { link_target })?.attr
-        }
-        _ => request!(place, Mknod, MknodRequest { kind, mode, device })?.attr,
+    let place = dir.below(name);
+    let details = wanted.details().await?;
+    let new = copy::NewCopy {
+        attributes: copy::Attributes::of(&wanted.attr, details.xattrs.clone()),
+        fidelity: copy::Fidelity::Exact,
+        digest: wanted.is_file().then(|| wanted.seal()),
+        job_identity: None,
     };
-    let inode = without_acls(dir, name, created).await?;
-    set_attributes(&inode, None, wanted).await?;
-    Ok(inode.ino())
-}
-
-async fn create_small(transfer: &Transfer, place: &Node, wanted: &Entry) -> Result<Option<Attr>> {
-    let size = wanted.attr.size;
+    let target = copy::Target::of(&place);
+    let size = wanted.bytes();
+    if size > dir.client().map().inline_limit() {
+        let _turn = transfer.turn_for_large(size).await;
+        let file = Box::pin(send_large(transfer, dir, wanted)).await?;
+        return Ok(Box::pin(copy::create(&target, copy::Content::File(file), &new)).await?.ino);
+    }
     let _reserved = transfer.reserve(size).await;
     transfer.pace(size).await;
-    let data = match &wanted.listed.body {
+    let bytes = match &wanted.listed.body {
         Some(body) => body.clone(),
-        None if size == 0 => Bytes::new(),
+        None if size == 0 => details.link_target.clone(),
         None => Box::pin(wanted.open().await?.read_at(0, size as usize)).await?,
     };
-    let created = put(place, Content::Data(data), wanted.seal()).await?;
+    let created = Box::pin(copy::create(&target, copy::Content::Bytes(bytes), &new)).await?;
     count(&transfer.counters.sent_bytes, size);
-    Ok(created)
+    Ok(created.ino)
 }
 
-/// Copies a file that gets its name only when it is complete (R98).
-async fn create_large(transfer: &Transfer, dir: &Node, name: &[u8], wanted: &Entry) -> Result<u64> {
-    loop {
-        match try_create_large(transfer, dir, name, wanted).await {
-            // The directory has moved to another subtree during the copy.
-            Err(error) if error.errno() == Some(Errno::EXDEV) => {}
-            outcome => return outcome,
-        }
-    }
-}
-
-async fn try_create_large(transfer: &Transfer, dir: &Node, name: &[u8], wanted: &Entry) -> Result<u64> {
-    let _turn = transfer.turn_for_large(wanted.attr.size).await;
-    let place = &dir.below(name);
-    let shown_dir = dir.clone().shown_as(dir.below(wanted.name()).shown_path());
+/// Copies the data of a large file into one without a name.
+async fn send_large(transfer: &Transfer, dir: &Node, wanted: &Entry) -> Result<File> {
     let stored_bytes = wanted.attr.size.saturating_sub(wanted.attr.hole_bytes);
-    let file = shown_dir.create_unnamed(UNFINISHED_MODE, stored_bytes).await?;
-    let inode = without_acls(dir, name, Some(*last_metadata(&file)?.as_proto())).await?;
+    let file = copy::begin_file(&copy::Target::of(&dir.below(wanted.name())), stored_bytes).await?;
     transfer.copy(&wanted.open().await?, &file).await?;
-    set_attributes(&inode, None, wanted).await?;
-    put(place, Content::Unnamed(inode.ino()), wanted.seal()).await?;
-    file.close().await?;
-    Ok(inode.ino())
+    Ok(file)
 }
 
 pub(crate) async fn set_times(inode: &Node, wanted: &Attr) -> Result<()> {
@@ -219,7 +173,7 @@ pub(crate) async fn set_attributes(inode: &Node, present: Option<&Entry>, wanted
     let new = &wanted.details().await?.xattrs[..];
     let access = |xattrs: &[Xattr]| xattrs.iter().find(|xattr| xattr.name == acl::ACCESS_XATTR).cloned();
     let sets_owner =
-        present.is_none_or(|it| permissions(&it.attr) != permissions(&wanted.attr)) || access(old) != access(new);
+        present.is_none_or(|it| Settings::of(&it.attr) != Settings::of(&wanted.attr)) || access(old) != access(new);
 
     let before = present.map(|_| copy::Present { xattrs: old, has_permissions: !sets_owner });
     copy::Target::of(inode).set_exactly(&copy::Attributes::of(&wanted.attr, new.to_vec()), before).await?;

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use pando_cluster_map::Feature;
+use pando_client::internal::copy;
 use pando_cluster_map::mirrors::Mark;
 use pando_proto::mds::{Attr, Digest};
 use pando_proto::random::mix;
@@ -13,11 +13,10 @@ use crate::error::Result;
 use crate::transfer::Transfer;
 
 pub(crate) const PREFIX: &str = ".pando-mirror-";
-/// The mode of a new inode until it has its attributes. The sticky bit is of no use on a private inode.
-pub(crate) const UNFINISHED_MODE: u32 = 0o1000;
 
+/// Returns true for a copy that a round has left without its attributes. Root gives these no permissions at all.
 pub(crate) fn is_unfinished(attr: &Attr) -> bool {
-    attr.mode & 0o1777 == UNFINISHED_MODE && attr.uid == 0
+    copy::is_unfinished(attr) && attr.mode & 0o700 == 0 && attr.uid == 0
 }
 
 /// A fact about a file that each write changes, also one that keeps the size and the time.
@@ -96,8 +95,7 @@ impl OwnNames {
         let versions = entry.own_version().into_iter().flat_map(|version| [version, version.saturating_sub(1)]);
         let mut proofs = versions.map(Proof::Version).chain(entry.attr.digest.map(Proof::Digest)).chain([Proof::Empty]);
         Ok(!entry.is_file()
-            || is_unfinished(&entry.attr)
-                && entry.attr.digest.is_some()
+            || is_unfinished(&entry.attr) && entry.attr.digest.is_some()
             || proofs.any(is_named)
             || is_named(Proof::by_reading(transfer, entry).await?))
     }

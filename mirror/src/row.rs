@@ -3,10 +3,11 @@
 use std::rc::Rc;
 
 use futures_util::future::try_join_all;
+use pando_client::internal::copy::Settings;
 use pando_proto::acl;
 use pando_proto::mds::{Digest, FileKind};
 
-use crate::entry::{Entry, permissions};
+use crate::entry::Entry;
 use crate::error::Result;
 use crate::history::Entries;
 use crate::moves::Move;
@@ -101,10 +102,10 @@ async fn is_on_the_way(base: Option<&Entry>, present: &Entry, wanted: &Entry) ->
         return present.has_permissions_of(wanted).await;
     }
     // A mode comes before its ACL, and so is narrowed for a moment (R101).
-    let is_narrowed = permissions(&present.attr) == [wanted.attr.mode, wanted.attr.uid, wanted.attr.gid];
+    let is_narrowed = Settings::of(&present.attr) == Settings { mode: wanted.attr.mode, ..Settings::of(&wanted.attr) };
     let is_new = base.is_none() && (is_unfinished(&present.attr) || present.attr.kind() == FileKind::Symlink);
     let of_ends = try_join_all(ends().map(Entry::details)).await?;
     let mut xattrs = present.details().await?.xattrs.iter().filter(|xattr| !acl::XATTRS.contains(&&xattr.name[..]));
-    Ok((is_new || is_narrowed || ends().any(|end| permissions(&end.attr) == permissions(&present.attr)))
+    Ok((is_new || is_narrowed || ends().any(|end| Settings::of(&end.attr) == Settings::of(&present.attr)))
         && xattrs.all(|xattr| of_ends.iter().any(|end| end.xattrs.contains(xattr))))
 }

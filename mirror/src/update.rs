@@ -265,17 +265,18 @@ impl<'a> Update<'a> {
         below.extend(passages.map(|(name, place)| Visit { place, dir: dir.below(&name), row: None }));
 
         match row.as_ref().and_then(|row| Some((row, row.source.now.as_deref()?))) {
-            Some((row, wanted)) if is_new || !row.has_equal_attributes().await? => {
+            // A new time is the occasion to add the inline limit, which a mirror of 0.6 has left out.
+            Some((row, wanted)) if is_new || has_new_time.get() || !row.has_equal_attributes().await? => {
                 let present = row.target.now.as_deref().filter(|present| present.is_dir());
                 self.if_space(living::set_attributes(dir, present, wanted)).await?;
             }
-            _ if !has_new_time.get() => {}
-            Some((_, wanted)) => _ = self.if_space(living::set_times(dir, &wanted.attr)).await?,
-            None => {
-                if let Some(wanted) = &place.source.dirs.now {
-                    self.if_space(living::set_times(dir, &stat(wanted).await?)).await?;
+            None if has_new_time.get() => {
+                if let Some((wanted, present)) = place.source.dirs.now.as_ref().zip(place.target.dirs.now.as_ref()) {
+                    let (wanted, present) = (Entry::of(wanted).await?, Entry::of(present).await?);
+                    self.if_space(living::set_attributes(dir, Some(&present), &wanted)).await?;
                 }
             }
+            Some(_) | None => {}
         }
         Ok(below)
     }
@@ -312,7 +313,6 @@ impl<'a> Update<'a> {
 
     async fn settle_dir(&self, parent: &Node, name: &Bytes, row: Row) -> Result<Option<Visit<'a>>> {
         let mut dir = parent.below(name);
-        let digest = row.source.now.as_ref().and_then(|wanted| wanted.attr.digest);
         match row.target.now.as_deref().filter(|present| present.is_dir()) {
             Some(present) => {
                 // All directories above have their final places, so the rename cannot form a cycle.
@@ -320,7 +320,7 @@ impl<'a> Update<'a> {
                     living::rename(&from, &dir, RenameMode::NoReplace).await?;
                 }
             }
-            None => match self.if_space(living::create_dir(parent, name, digest)).await? {
+            None => match self.if_space(living::create_dir(parent, name, row.source.now.as_deref())).await? {
                 Some(created) => dir = created,
                 None => return Ok(None),
             },
@@ -400,7 +400,7 @@ impl<'a> Update<'a> {
         let mut replaced = None;
         if let Some(present) = present {
             let known = *replaced.insert((present, Proof::of(self.transfer, present).await?));
-            name = self.own_names.for_files(&[known, (wanted, self.proof_of_copy(&dir, wanted, copying).await?)]);
+            name = self.own_names.for_files(&[known, (wanted, self.proof_of_copy(wanted, copying).await?)]);
             dir = Cow::Owned(dir.with_flags(|caller| caller.replaces_files = true));
         }
         let dir = &*dir;
@@ -431,7 +431,7 @@ impl<'a> Update<'a> {
     }
 
     /// Returns the proof that the target's file will have for a file of the source.
-    async fn proof_of_copy(&self, dir: &Node, wanted: &Entry, copying: Copying) -> Result<Proof> {
+    async fn proof_of_copy(&self, wanted: &Entry, copying: Copying) -> Result<Proof> {
         let is_kept = self.findings.links.kept.contains_key(&wanted.attr.ino);
         match (copying, wanted.attr.digest) {
             _ if wanted.bytes() == 0 => Ok(Proof::Empty),

@@ -50,7 +50,9 @@ impl Condition {
 impl PutFileRequest {
     /// Returns the bytes of the body and of the extended attributes.
     pub fn data_bytes(&self) -> usize {
-        let body = if let Some(Content::Data(data)) = &self.content { data.len() } else { 0 };
-        body + self.xattrs.iter().map(|it| size_of_val(it) + it.name.len() + it.value.len()).sum::<usize>()
+        let body =
+            if let Some(Content::Data(data) | Content::LinkTarget(data)) = &self.content { data.len() } else { 0 };
+        let xattrs = self.xattrs.iter().chain(self.copy.iter().flat_map(|attributes| &attributes.xattrs));
+        body + xattrs.map(|it| size_of_val(it) + it.name.len() + it.value.len()).sum::<usize>()
     }
 }

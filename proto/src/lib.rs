@@ -84,6 +84,12 @@ pub const MAX_REPORTED_PATH_BYTES: usize = 512;
 pub const MAX_INLINE_BYTES: u64 = 256 << 10;
 /// Value in the place of an inline limit: the rank chooses the limit from the files that it sees.
 pub const AUTOMATIC_INLINE_LIMIT: u64 = u64::MAX - 1;
+/// The extended attribute with the inline limit that was set on a directory itself. No listing has this name.
+pub const INLINE_LIMIT_XATTR: &str = "pando.inline_limit";
+/// A second name of that attribute, which other file systems can store. Snapshots list it, so that their copies keep the limit.
+pub const PORTABLE_INLINE_LIMIT_XATTR: &str = "user.pando.inline_limit";
+/// The most extended attributes that an inode can get from one put.
+pub const MAX_PUT_XATTRS: usize = 64;
 
 #[cfg(test)]
 mod compatibility;

@@ -33,8 +33,8 @@ pub struct PutArgs {
     /// With `-r`, continue after a file fails instead of stopping at the first error.
     #[arg(short, long, requires = "recursive")]
     pub keep_going: bool,
-    /// Preserve permission bits, ACLs, access and modification times and, if you may set them, owner and group.
-    /// Extended attributes and hard links are not preserved.
+    /// Preserve permission bits, ACLs, inline limits, access and modification times and, if you may set them, owner and
+    /// group. Other extended attributes and hard links are not preserved.
     #[arg(short, long)]
     pub preserve: bool,
     /// A local file; `-` is standard input.
@@ -51,8 +51,8 @@ pub struct GetArgs {
     /// With `-r`, continue after a file fails instead of stopping at the first error.
     #[arg(short, long, requires = "recursive")]
     pub keep_going: bool,
-    /// Preserve permission bits, ACLs, access and modification times and, if you may set them, owner and group. Other
-    /// extended attributes are not preserved.
+    /// Preserve permission bits, ACLs, inline limits, access and modification times and, if you may set them, owner and
+    /// group. Other extended attributes are not preserved.
     #[arg(short, long)]
     pub preserve: bool,
     /// With `-r`, preserve hard links instead of creating separate copies.

@@ -12,6 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use pando_client::{Client, ReplaceOptions};
 use pando_proto::{Errno, Reason};
 
@@ -120,6 +121,12 @@ impl Put {
 
     /// Creates a symlink. It replaces anything but a directory.
     async fn symlink(&self, target: &Path, to: &Path, attributes: Option<Attributes>) -> Result<(), Failure> {
+        let text = Bytes::copy_from_slice(target.as_os_str().as_bytes());
+        if let Some(attributes) = &attributes
+            && attributes.create_in_cluster(&self.client, to, text).await?
+        {
+            return Ok(());
+        }
         self.client.replace_symlink(target, to).await?;
         match attributes {
             Some(attributes) => attributes.set_in_cluster(&self.client, to, false).await,
@@ -152,24 +159,41 @@ impl Put {
         };
         if let Content::Whole(data) = &content
             && data.len() as u64 <= inline_limit
+            && self.small_file(data, to, mode, links, attributes.as_ref()).await?
         {
-            // One request, which writes everything or nothing. A request that creates the file follows no symlink.
-            match self.client.write_small(to, data.clone(), mode, links != Links::Follow).await {
-                Err(error) if error.errno() == Errno::EEXIST && links != Links::Follow => {}
-                Err(error) if error.reason() == Reason::TooLargeForInline => {}
-                Err(error) => return Err(error.into()),
-                Ok(_) => {
-                    if let Some(attributes) = attributes {
-                        attributes.set_in_cluster(&self.client, to, links == Links::Follow).await?;
-                    }
-                    return Ok(size);
-                }
-            }
+            return Ok(size);
         }
         // The earlier copy of a read-only file is read-only too.
         let options = ReplaceOptions::default().mode(mode).replace_read_only(mode & 0o200 == 0);
         let options = options.follow_symlink(links == Links::Follow).in_new_directory(links == Links::None);
         self.replace(content, to, options, attributes).await.map(|()| size)
+    }
+
+    /// Writes all of a file that fits inline, or nothing. Returns false if it needs a temporary file.
+    async fn small_file(
+        &self,
+        data: &Bytes,
+        to: &Path,
+        mode: u32,
+        links: Links,
+        attributes: Option<&Attributes>,
+    ) -> Result<bool, Failure> {
+        if let Some(attributes) = attributes {
+            let is_created = attributes.create_in_cluster(&self.client, to, data.clone()).await?;
+            if is_created || links != Links::Follow {
+                return Ok(is_created);
+            }
+        }
+        // A request that creates the file follows no symlink.
+        match self.client.write_small(to, data.clone(), mode, links != Links::Follow).await {
+            Err(error) if error.errno() == Errno::EEXIST && links != Links::Follow => return Ok(false),
+            Err(error) if error.reason() == Reason::TooLargeForInline => return Ok(false),
+            outcome => outcome?,
+        };
+        if let Some(attributes) = attributes {
+            attributes.set_in_cluster(&self.client, to, true).await?;
+        }
+        Ok(true)
     }
 
     /// Writes a temporary file, and gives it the name. `attributes` replace the mode and the owner of an earlier file.

@@ -3,6 +3,7 @@
 //! The privileges of a file are those of its owner and its group. A copy that has another owner or group must not pass
 //! them on.
 
+use bytes::Bytes;
 use pando_proto::acl::{self, Acl, Tag};
 use pando_proto::mds::{Attr, FileKind, Xattr};
 
@@ -10,7 +11,7 @@ const SETUID_BIT: u32 = 0o4000;
 const SETGID_BIT: u32 = 0o2000;
 const GROUP_BITS: u32 = 0o070;
 const OTHER_BITS: u32 = 0o007;
-const SYMLINK_MODE: u32 = 0o777;
+pub(super) const SYMLINK_MODE: u32 = 0o777;
 /// The file capabilities. A change of the owner removes this attribute.
 pub(crate) const CAPABILITY_XATTR: &[u8] = b"security.capability";
 
@@ -19,6 +20,8 @@ pub(crate) const CAPABILITY_XATTR: &[u8] = b"security.capability";
 pub struct Attributes {
     /// The kind.
     pub kind: FileKind,
+    /// The number of a device.
+    pub device: u32,
     /// The permission bits for a copy without the ACL: they allow nobody more than the ACL does (R101).
     pub mode: u32,
     /// The owner.
@@ -35,7 +38,7 @@ pub struct Attributes {
 }
 
 /// One way to give a copy its attributes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attempt {
     /// The owner to set.
     pub uid: Option<u32>,
@@ -54,16 +57,53 @@ pub(crate) fn is_acl(xattr: &Xattr) -> bool {
 impl Attributes {
     /// Takes the attributes of an inode in the cluster.
     pub fn of(attr: &Attr, xattrs: Vec<Xattr>) -> Self {
-        let Attr { mode, uid, gid, atime, mtime, .. } = *attr;
-        Self { kind: attr.kind(), mode, uid, gid, times: Some([atime, mtime]), xattrs, hides_from_new_group: false }
+        let Attr {
+            mode,
+            uid,
+            gid,
+            device,
+            atime,
+            mtime,
+            // `Attr::kind` decodes it.
+            kind: _,
+            // The ACL among `xattrs` brings its mask.
+            mode_with_acl: _,
+            // These come with the content. Only a mirror keeps the digest of a file.
+            size: _,
+            hole_bytes: _,
+            digest: _,
+            // The copy is a new inode, with its own numbers, times and names.
+            ino: _,
+            lasting_ino: _,
+            inherited_ino: _,
+            birth_time: _,
+            ctime: _,
+            received_at: _,
+            version: _,
+            tag_ino: _,
+            tag_version: _,
+            nlink: _,
+            entries: _,
+            parent: _,
+            // The copy is no clone.
+            is_unfilled: _,
+            is_shared: _,
+            is_guarded_link: _,
+            origin_id: _,
+            origin_snapshot: _,
+        } = *attr;
+        let times = Some([atime, mtime]);
+        Self { kind: attr.kind(), device, mode, uid, gid, times, xattrs, hides_from_new_group: false }
     }
 
-    /// Takes an ACL of an original whose mode is from stat(2), and so has the mask in the place of the group.
-    pub fn add_acl(&mut self, name: &'static [u8], value: bytes::Bytes) {
+    /// Takes an extended attribute of an original whose mode is from stat(2), and so has the mask of an ACL in the place of
+    /// the group.
+    pub fn add_xattr(&mut self, name: impl Into<Bytes>, value: Bytes) {
+        let name = name.into();
         if name == acl::ACCESS_XATTR {
             self.mode = acl::narrowed_mode(self.mode, &value);
         }
-        self.xattrs.push(Xattr { name: name.into(), value });
+        self.xattrs.push(Xattr { name, value });
     }
 
     /// Returns true if the original has an ACL or a default ACL.
@@ -163,7 +203,7 @@ mod tests {
         let xattr = |name: &'static [u8], value| Xattr { name: name.into(), value };
         let capability = xattr(CAPABILITY_XATTR, "value".into());
         let mut file = Attributes { xattrs: vec![capability.clone()], ..original(FileKind::File, 0o660) };
-        file.add_acl(acl::ACCESS_XATTR, acl_with(4));
+        file.add_xattr(acl::ACCESS_XATTR, acl_with(4));
         assert_eq!(file.without_acls().mode, 0o640);
         let [as_before, narrowed] = [4, 0].map(|of_group| xattr(acl::ACCESS_XATTR, acl_with(of_group)));
         let expected = [vec![as_before.clone(), capability], vec![as_before], vec![narrowed]];

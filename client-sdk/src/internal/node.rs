@@ -1,6 +1,5 @@
 //! [`Node`]: the calls for comparisons, the mirror and the S3 gateway.
 
-use pando_cluster_map::Feature;
 use pando_mds_core::snapshots::Changes;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
@@ -119,13 +118,6 @@ impl Node {
             let request = request!(client, path, UnlinkRequest { remover, condition, parents, ..Default::default() });
             call!(client, path, Unlink, request).map(drop)
         }
-    }
-
-    /// Creates a file without a name (R98).
-    pub async fn create_unnamed(&self, mode: u32, size: u64) -> Result<File> {
-        let mut options = OpenOptions::new();
-        options.write(true).unnamed(true).mode(mode).size_hint(size);
-        Ok(File::new(OpenFile::open(&self.client, &self.path, &options).await?, false))
     }
 
     /// Opens a file of a directory in a snapshot. That needs no request if the entry has the body or the objects.

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use pando_cluster_map::Feature;
 use pando_proto::mds::put_file_request::Content;
 use pando_proto::mds::{Condition, Digest, PutFileRequest, RmdirRequest, UnlinkRequest, Xattr};
 use pando_proto::{Errno, Reason};
@@ -204,7 +203,11 @@ impl Client {
         let mode = options.mode.unwrap_or(if is_dir { DIR_MODE } else { FILE_MODE });
         let umask = if is_dir && options.is_private { PRIVATE_UMASK } else { 0 };
         let content = Some(content);
-        let request = request!(self, path, PutFileRequest { mode, umask, content, digest, xattrs, condition, parents });
+        let request = request!(
+            self,
+            path,
+            PutFileRequest { mode, umask, content, digest, xattrs, condition, parents, copy: Vec::new() }
+        );
         Metadata::from_proto(call!(self, path, PutFile, Box::new(request))?.attr)
     }
 }

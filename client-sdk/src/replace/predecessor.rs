@@ -5,9 +5,9 @@ use std::path::Path;
 use pando_proto::Errno;
 use pando_proto::mds::Xattr;
 
-use super::{MAY_READ, directory_of};
+use super::MAY_READ;
 use crate::copy::{Attributes, CAPABILITY_XATTR, Target, is_acl};
-use crate::internal::{Node, uid_of};
+use crate::internal::uid_of;
 use crate::{Client, Metadata, Result};
 
 /// The mode of a new file until it has the permissions of its predecessor. It also masks an inherited default ACL.
@@ -58,14 +58,6 @@ impl Predecessor {
     /// Gives the attributes to the new file `made` at `path`, as far as the user may. Its writes have to be complete,
     /// because a write removes the setuid and setgid bits.
     pub async fn pass_to(&self, client: &Client, path: &Path, made: &Metadata) -> Result<()> {
-        // The requests name the inode, because somebody may have given the name to another file by now.
-        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-        let inode = Node::at(client, directory_of(path))?.child(name, made.ino());
-        let target = Target::of(&inode);
-        // The new mode would put the entries of an inherited ACL in force.
-        if made.has_acl() {
-            target.remove_acls().await?;
-        }
-        target.set_allowed(&self.0).await.map(drop)
+        Target::at(client, path, false)?.without_inherited_acls(made).await?.set_allowed(&self.0).await.map(drop)
     }
 }

@@ -8,12 +8,12 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use pando_cluster_map::Feature;
 use pando_mds_core::snapshots::{Changes, Scope};
 use pando_proto::snapshots::top_of;
-use pando_proto::{Errno, Ino, Reason, mds};
+use pando_proto::{Errno, Ino, PORTABLE_INLINE_LIMIT_XATTR, Reason, mds};
 use pando_rpc::ParallelWalk;
 
+use crate::copy::Settings;
 use crate::internal::{Node, have_same_bytes};
 use crate::path::{self, Checked, by_ino};
 use crate::{Client, Dir, DirEntry, Error, FileKind, Metadata, ReadDir, ReadDirOptions, Result};
@@ -99,7 +99,7 @@ struct Compared<'a> {
 }
 
 fn owners_differ(one: &Metadata, other: &Metadata) -> bool {
-    let owners = |found: &Metadata| (found.mode(), found.uid(), found.gid(), found.has_acl());
+    let owners = |found: &Metadata| (Settings::of(found.as_proto()), found.has_acl());
     owners(one) != owners(other)
 }
 
@@ -109,14 +109,15 @@ fn files_differ(one: &Metadata, other: &Metadata) -> bool {
     owners_differ(one, other) || content(one) != content(other)
 }
 
-/// Returns the extended attributes of a directory, with its ACLs.
+/// Returns the extended attributes of a directory, with its ACLs and its inline limit.
 async fn xattrs_of(dir: &Node) -> Result<BTreeMap<Bytes, Bytes>> {
     let mut values = BTreeMap::new();
     let names = match dir.client().list_xattr_at(dir.checked(), false).await {
         Err(error) if is_removed(dir, &error) => Vec::new(),
         names => names?,
     };
-    for name in names {
+    // Only a snapshot lists the inline limit.
+    for name in names.into_iter().chain([PORTABLE_INLINE_LIMIT_XATTR.into()]) {
         match dir.client().get_xattr_at(dir.checked(), false, &name).await {
             Err(error) if error.errno() == Errno::ENODATA || is_removed(dir, &error) => {}
             value => _ = values.insert(name, value?),

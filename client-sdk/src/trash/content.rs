@@ -1,39 +1,30 @@
 //! The copy of one entry of a trash, with its attributes.
 
-use std::ffi::OsStr;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use pando_proto::mds::{self, Attr, FileKind, MknodRequest, Placement, ReadTrashRequest, Xattr};
-use pando_proto::{Errno, Reason};
+use pando_proto::Errno;
+use pando_proto::mds::{self, Attr, FileKind, Placement, ReadTrashRequest, Xattr};
 
 use super::living::LivingInode;
 use super::place::{Entry, Place};
-use crate::client::call;
-use crate::copy::{Attributes, DataSource, Pieces, Target, copy_data};
-use crate::file::{FileObjects, ObjectScan, OpenFile, PlacementSource, add_object_ranges, check_placement};
-use crate::path::{Base, Checked};
-use crate::{Client, Error, File, Metadata, OpenOptions, Result};
+use crate::copy::{
+    Attributes, Content, Created, DataSource, NewCopy, Pieces, Target, begin_file, copy_data, create, is_unfinished,
+};
+use crate::file::{FileObjects, ObjectScan, PlacementSource, add_object_ranges, check_placement};
+use crate::path::Checked;
+use crate::{Error, Metadata, Result};
 
 /// Entries whose contents one request may ask for.
 pub(super) const MAX_CONTENTS: usize = 64;
-/// The mode of a copy until it has its attributes. The sticky bit, which is of no use on a private inode, marks it for the
-/// next restore.
-pub(super) const FILLING_MODE: u32 = 0o1600;
-
-/// Returns true if an interrupted restore has left this inode.
-pub(super) fn is_unfinished(found: &Metadata) -> bool {
-    found.mode() & 0o1077 == FILLING_MODE & 0o1077
-}
 
 /// Returns true if an interrupted restore has left this inode as the copy of an entry.
 pub(super) fn is_unfinished_copy(found: &Metadata, entry: &Entry) -> bool {
     // A living file may have changed since its copy.
     let has_size = entry.is_copy_of_living || found.len() == entry.attr.size;
-    is_unfinished(found) && found.as_proto().kind == entry.attr.kind && has_size
+    is_unfinished(found.as_proto()) && found.as_proto().kind == entry.attr.kind && has_size
 }
 
 fn ended(place: &Place, entry: &Entry) -> Error {
@@ -135,78 +126,39 @@ impl DataSource<Error> for SavedData<'_> {
     }
 }
 
-/// Creates the copy of an entry that is no directory. Returns its inode number, and whether it has the old owner.
-pub(super) async fn copy(place: &Place, entry: &Entry, content: mds::TrashEntry, to: &Checked) -> Result<(u64, bool)> {
+/// Creates the copy of an entry that is no directory.
+pub(super) async fn copy(place: &Place, entry: &Entry, content: mds::TrashEntry, to: &Checked) -> Result<Created> {
     let client = place.dir.client();
+    let target = Target::new(client, to);
     let attr = content.attr.unwrap_or(entry.attr);
-    let created = match (attr.kind(), &content.body) {
-        (FileKind::File, Some(body)) => match client.write_inline(to, body, FILLING_MODE, true).await {
-            Err(error) if error.reason() == Reason::TooLargeForInline => {
-                return copy_large(place, entry, content, to).await;
-            }
-            created => created,
-        },
-        (FileKind::File, None) => return copy_large(place, entry, content, to).await,
-        (FileKind::Symlink, _) => client.symlink_at(Path::new(OsStr::from_bytes(&content.link_target)), to).await,
-        _ => {
-            let Attr { kind, device, .. } = attr;
-            let request = MknodRequest {
-                caller: client.caller(),
-                target: Some(to.target()),
-                kind,
-                mode: FILLING_MODE,
-                device,
-                umask: 0,
-            };
-            call!(client, to, Mknod, request).and_then(|answer| Metadata::from_proto(answer.attr))
-        }
-    };
-    let created = match created {
-        Err(error) if error.errno() == Errno::EEXIST => {
-            Some(client.stat(to, false).await?).filter(|found| is_unfinished_copy(found, entry)).ok_or(error)?
-        }
-        created => created?,
-    };
-    // Somebody may replace the name, so the attributes go to the inode number.
-    let inode = to.relative_to(Base { ino: created.ino(), subtree: to.start() });
-    prepare(client, &inode, &created).await?;
-    Ok((created.ino(), set_attributes(client, &inode, &attr, &content.xattrs).await?))
-}
-
-/// Copies a file that is not inline. It gets its name only when it is complete (R98).
-async fn copy_large(place: &Place, entry: &Entry, content: mds::TrashEntry, to: &Checked) -> Result<(u64, bool)> {
-    let client = place.dir.client();
-    let attr = content.attr.unwrap_or(entry.attr);
-    let mut options = OpenOptions::new();
-    options.write(true).unnamed(true).mode(FILLING_MODE).size_hint(attr.size.saturating_sub(attr.hole_bytes));
-    let (open, subtree) = OpenFile::open_with_subtree(client, &to.split()?.0, &options).await?;
-    let file = File::new(open, false);
-    let ino = file.ino();
-    let inode = to.relative_to(Base { ino, subtree });
-    prepare(client, &inode, &file.last_metadata()?).await?;
-    match content.body {
-        Some(body) => file.write_bytes_at(0, body).await?,
-        None if entry.is_copy_of_living => LivingInode::of(place, entry).copy_to(&file, attr.size).await?,
+    let data = match content.body {
+        Some(body) => Content::Bytes(body),
+        None if attr.kind() != FileKind::File => Content::Bytes(content.link_target),
         None => {
-            let placement = check_placement(content.placement)?;
-            let pieces = Pieces { bytes: placement.object_size, ..Pieces::default() };
-            copy_data(&SavedData { file: &SavedFile { place, entry }, attr, placement }, &file, pieces).await?;
+            let file = begin_file(&target, attr.size.saturating_sub(attr.hole_bytes)).await?;
+            if entry.is_copy_of_living {
+                LivingInode::of(place, entry).copy_to(&file, attr.size).await?;
+            } else {
+                let placement = check_placement(content.placement)?;
+                let pieces = Pieces { bytes: placement.object_size, ..Pieces::default() };
+                copy_data(&SavedData { file: &SavedFile { place, entry }, attr, placement }, &file, pieces).await?;
+            }
+            Content::File(file)
         }
+    };
+    let copy = NewCopy { attributes: attributes_of(&attr, content.xattrs), ..NewCopy::default() };
+    match create(&target, data, &copy).await {
+        Err(error) if error.errno() == Errno::EEXIST => {
+            let found = Some(client.stat(to, false).await?).filter(|it| is_unfinished_copy(it, entry)).ok_or(error)?;
+            let has_owner = target.without_inherited_acls(&found).await?.set_allowed(&copy.attributes).await?;
+            Ok(Created { ino: found.ino(), has_owner })
+        }
+        created => created,
     }
-    let has_owner = set_attributes(client, &inode, &attr, &content.xattrs).await?;
-    client.link_by_ino(ino, to).await?;
-    file.close().await?;
-    Ok((ino, has_owner))
 }
 
-/// Removes the ACLs that a new inode has inherited from its directory.
-pub(super) async fn prepare(client: &Client, inode: &Checked, created: &Metadata) -> Result<()> {
-    if created.has_acl() { Target::new(client, inode).remove_acls().await } else { Ok(()) }
-}
-
-/// Gives a copy the attributes of its original. Returns false if the caller may not give it to the old owner.
-pub(super) async fn set_attributes(client: &Client, inode: &Checked, attr: &Attr, xattrs: &[Xattr]) -> Result<bool> {
+/// Returns the attributes for the copy of an entry.
+pub(super) fn attributes_of(attr: &Attr, xattrs: Vec<Xattr>) -> Attributes {
     // The caller may restore the files of others, who have not chosen the new group.
-    let wanted = Attributes { hides_from_new_group: true, ..Attributes::of(attr, xattrs.to_vec()) };
-    Target::new(client, inode).set_allowed(&wanted).await
+    Attributes { hides_from_new_group: true, ..Attributes::of(attr, xattrs) }
 }

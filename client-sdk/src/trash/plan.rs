@@ -15,12 +15,13 @@ use pando_proto::mds::Attr;
 use pando_proto::{Errno, SubtreeId};
 use tokio::time::{Instant, sleep};
 
-use super::content::{is_unfinished, is_unfinished_copy};
+use super::content::is_unfinished_copy;
 use super::living::LivingInode;
 use super::place::{Entry, Place};
 use super::preview::{PlannedEntry, RestoreChoice};
 use super::restore::{RestoreOptions, Restored};
 use super::survey::Survey;
+use crate::copy::is_unfinished;
 use crate::{Client, Dir, Error, QuotaUsage, Result};
 
 /// Names that are looked up at the same time.
@@ -249,7 +250,7 @@ impl<'a> Plan<'a> {
                 // The plan has no attributes for a living directory in its old place.
                 let has_attributes = folder.model.is_some() || self.options.to.is_some();
                 folder.is_unfinished =
-                    has_attributes && is_unfinished(&self.client.stat(found.checked(), false).await?);
+                    has_attributes && is_unfinished(self.client.stat(found.checked(), false).await?.as_proto());
                 folder.destination = Some(found);
                 Ok(())
             }

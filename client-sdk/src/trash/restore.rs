@@ -16,13 +16,12 @@ use super::content::{self, MAX_CONTENTS, read_contents};
 use super::living::LivingInode;
 use super::place::{Entry, PARALLEL_PLACES, Place};
 use super::plan::{Files, Folder, Plan};
+use crate::copy::{Created, Target, create_dir};
 use crate::path::Checked;
 use crate::{Client, Condition, Dir, Error, PutOptions, Result};
 
 /// Groups of files that are copied at the same time.
 const PARALLEL_GROUPS: usize = 8;
-/// The mode of a directory while it is filled.
-const FILLING_MODE: u32 = content::FILLING_MODE | 0o100;
 
 /// The longest pause within one deletion.
 pub(super) const DEFAULT_SINCE: Duration = Duration::from_secs(600);
@@ -196,12 +195,10 @@ impl Restore<'_> {
 
     /// Returns a directory, and whether it is new. A living directory and a removed one may have the same name.
     async fn create_directory(&self, dir: &Dir, name: &Bytes) -> Result<(Dir, bool)> {
-        match self.client.mkdir(&dir.checked().join(name), FILLING_MODE).await {
-            Ok(created) => {
+        match create_dir(&Target::new(self.client, &dir.checked().join(name)), None, None).await {
+            Ok(ino) => {
                 self.outcome.lock().directories += 1;
-                let dir = dir.child(name, created.ino());
-                content::prepare(self.client, dir.checked(), &created).await?;
-                Ok((dir, true))
+                Ok((dir.child(name, ino), true))
             }
             Err(error) if error.errno() == Errno::EEXIST => Ok((dir.open_dir(OsStr::from_bytes(name)).await?, false)),
             Err(error) => Err(error),
@@ -214,7 +211,7 @@ impl Restore<'_> {
         if let Some(model) = model {
             xattrs = content::read_dir_xattrs(model).await?;
         }
-        let has_owner = content::set_attributes(self.client, dir.checked(), attr, &xattrs).await?;
+        let has_owner = Target::of(dir).set_allowed(&content::attributes_of(attr, xattrs)).await?;
         self.outcome.lock().changed_owners += u64::from(!has_owner);
         // The digest makes a directory an S3 key, or lets it go with its last key. The attributes would end it (R149).
         let Some(digest) = attr.digest else { return Ok(()) };
@@ -281,8 +278,8 @@ impl Restore<'_> {
     }
 
     /// Takes the result of [`content::copy`].
-    fn note_copy(&self, entry: &Entry, copied: Result<(u64, bool)>) -> Result<()> {
-        if let Some((ino, has_owner)) = self.unless_taken(copied)? {
+    fn note_copy(&self, entry: &Entry, copied: Result<Created>) -> Result<()> {
+        if let Some(Created { ino, has_owner }) = self.unless_taken(copied)? {
             self.copies.lock().insert(entry.key.ino, ino);
             self.count_file(entry.attr.size, has_owner);
         }

@@ -10,14 +10,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use pando_client::internal::Node;
-use pando_client::{Client, Errno, Error, File, OpenOptions, Result};
+use pando_client::internal::copy::{self, Content, Fidelity, NewCopy};
+use pando_client::internal::{Node, last_metadata};
+use pando_client::{Client, Error, File, OpenOptions, Result};
 use pando_job_tree::{Attributes, FileChanges, NodeId, Step, Tree, plan};
 use pando_proto::acl::XATTRS;
-use pando_proto::mds::operation::Op;
-use pando_proto::mds::{
-    FileKind, JobIdentity, MknodRequest, RemoveXattrRequest, SetAttrRequest, SetXattrRequest, Xattr,
-};
+use pando_proto::mds::{FileKind, JobIdentity, Xattr};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -29,8 +27,6 @@ const PARALLEL_STEPS: usize = 256;
 const PIECE_BYTES: u64 = 4 << 20;
 const PARALLEL_PIECES: usize = 4;
 const MAX_BYTES_UNDER_WAY: usize = 64 << 20;
-/// The mode of an inode until its last step.
-const FIRST_MODE: u32 = 0o700;
 
 /// The changes that a clone has got.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,11 +56,20 @@ pub async fn store(state: &Mutex<TreeState>, maker: &Client, clone: &Path) -> Re
         Upload { state, client, clone, sets_owners, memory: Semaphore::new(MAX_BYTES_UNDER_WAY), bytes: 0.into() };
     let unique = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), maker.id());
     let stages = upload.in_tree(|tree| plan(tree, &format!(".pando-moved-{unique:016x}-")))?;
-    let entries = stages.iter().flatten().filter(|step| matches!(step, Step::Finish { .. })).count() as u64;
+    let entries =
+        BTreeSet::from_iter(stages.iter().flatten().filter_map(changed_inode).map(|(_, node)| node)).len() as u64;
     for stage in stages {
         stream::iter(stage).map(Ok).try_for_each_concurrent(PARALLEL_STEPS, |step| Box::pin(upload.run(step))).await?;
     }
     Ok(Stored { entries, bytes: upload.bytes.into_inner() })
+}
+
+/// Returns the path and the inode, if a step gives an inode its attributes.
+fn changed_inode(step: &Step) -> Option<(&[u8], NodeId)> {
+    match step {
+        Step::Create { path, node } | Step::Finish { path, node, .. } => Some((path, *node)),
+        _ => None,
+    }
 }
 
 /// Returns the room that the changes of a tree take in a clone. The first write to a shared file copies all of it, and a change
@@ -73,19 +78,16 @@ pub fn measure(tree: &Tree) -> Stored {
     let mut bytes = 0u64;
     let mut dirs = BTreeSet::new();
     for step in plan(tree, ".pando-moved-").into_iter().flatten().flatten() {
-        match step {
-            Step::Create { node, .. } | Step::Rewrite { node, .. } => {
-                let file = tree.attributes(node).ok().filter(|(found, _)| found.kind == FileKind::File);
-                bytes = bytes.saturating_add(file.map_or(0, |(found, _)| found.size));
-            }
-            Step::Finish { path, .. } => {
-                let below = path.split(|byte| *byte == b'/').scan(NodeId::TOP, |dir, name| {
-                    *dir = tree.lookup(*dir, name).ok()??;
-                    Some(*dir)
-                });
-                dirs.extend([NodeId::TOP].into_iter().chain(below));
-            }
-            _ => {}
+        if let Step::Create { node, .. } | Step::Rewrite { node, .. } = step {
+            let file = tree.attributes(node).ok().filter(|(found, _)| found.kind == FileKind::File);
+            bytes = bytes.saturating_add(file.map_or(0, |(found, _)| found.size));
+        }
+        if let Some((path, _)) = changed_inode(&step) {
+            let below = path.split(|byte| *byte == b'/').scan(NodeId::TOP, |dir, name| {
+                *dir = tree.lookup(*dir, name).ok()??;
+                Some(*dir)
+            });
+            dirs.extend([NodeId::TOP].into_iter().chain(below));
         }
     }
     let entries = dirs.into_iter().filter_map(|dir| tree.list(dir, 0).ok()).flatten();
@@ -116,35 +118,65 @@ impl Upload<'_> {
         }
     }
 
-    async fn create(&self, path: &Path, node: NodeId) -> Result<()> {
-        let (Attributes { kind, device, size, .. }, _) = self.in_tree(|tree| tree.attributes(node))?;
-        match kind {
-            FileKind::File => self.create_file(path, node, size).await,
-            FileKind::Directory => self.client.create_dir_with_mode(path, FIRST_MODE).await.map(drop),
-            FileKind::Symlink => {
-                let target = self.in_tree(|tree| tree.link_target(node).map(<[u8]>::to_vec))?;
-                self.client.symlink(OsStr::from_bytes(&target), path).await
-            }
-            _ => {
-                let place = Node::at(&self.client, path)?;
-                let (caller, target) = place.caller_and_target();
-                let kind = kind.into();
-                let request = MknodRequest { caller, target: Some(target), kind, mode: FIRST_MODE, device, umask: 0 };
-                place.request(Op::Mknod(request)).await.map(drop)
-            }
+    /// Returns the attributes that an inode gets in the clone.
+    fn copy_of(&self, node: NodeId) -> Result<NewCopy> {
+        let (stored, xattrs) = self.in_tree(|tree| Ok((tree.stored_attributes(node)?, tree.xattrs(node)?.to_vec())))?;
+        let Attributes {
+            kind,
+            mode,
+            uid,
+            gid,
+            device,
+            atime,
+            mtime,
+            ctime,
+            // These follow from the steps for the names and the bytes.
+            links: _,
+            size: _,
+        } = stored;
+        let times = Some([atime, mtime]);
+        let mut attributes = copy::Attributes { kind, device, mode, uid, gid, times, ..Default::default() };
+        for Xattr { name, value } in xattrs.into_iter().filter(|xattr| self.is_stored(&xattr.name)) {
+            attributes.add_xattr(name, value);
         }
+        let fidelity = if self.sets_owners { Fidelity::Exact } else { Fidelity::ExactWithoutOwner };
+        Ok(NewCopy { attributes, fidelity, digest: None, job_identity: Some(JobIdentity { number: node.0, ctime }) })
     }
 
-    async fn create_file(&self, path: &Path, node: NodeId, size: u64) -> Result<()> {
-        let written = self.in_tree(|tree| tree.file_changes(node))?.map(|changes| changes.written).unwrap_or_default();
-        if size == 0 || size <= PIECE_BYTES && written.first() == Some(&(0..size)) {
-            let write = async |data| self.client.write_with(path, data, FIRST_MODE, true).await.map(drop);
-            return self.with_bytes(node, 0..size, write).await;
+    /// Returns false for an ACL, if the cluster allows none.
+    fn is_stored(&self, xattr_name: &[u8]) -> bool {
+        self.client.map().allows_acls() || !XATTRS.contains(&xattr_name)
+    }
+
+    async fn create(&self, path: &Path, node: NodeId) -> Result<()> {
+        let place = &copy::Target::at(&self.client, path, false)?;
+        let new = &self.copy_of(node)?;
+        let create = async |content| copy::create(place, content, new).await.map(drop);
+        match new.attributes.kind {
+            FileKind::Directory => copy::create_dir(place, None, None).await.map(drop),
+            FileKind::Symlink => {
+                create(Content::Bytes(self.in_tree(|tree| tree.link_target(node).map(Bytes::copy_from_slice))?)).await
+            }
+            FileKind::File => {
+                let (size, changes) =
+                    self.in_tree(|tree| Ok((tree.attributes(node)?.0.size, tree.file_changes(node)?)))?;
+                let written = changes.map(|changes| changes.written).unwrap_or_default();
+                if size == 0 || size <= self.client.expected_inline_limit(path)? && written.first() == Some(&(0..size))
+                {
+                    return self.with_bytes(node, 0..size, async |data| create(Content::Bytes(data)).await).await;
+                }
+                // Nobody sees the clone yet, and a file without a name would count for a quota of its own (R98).
+                let mut options = OpenOptions::new();
+                let mut file =
+                    options.write(true).create_new(true).mode(0o600).size_hint(size).open(&self.client, path).await?;
+                let inherited_acls =
+                    if last_metadata(&file)?.has_acl() { XATTRS.map(Bytes::from).into() } else { Vec::new() };
+                self.write(&mut file, node, written).await?;
+                file.close().await?;
+                self.finish(path, node, inherited_acls).await
+            }
+            _ => create(Content::Bytes(Bytes::new())).await,
         }
-        let mut options = OpenOptions::new();
-        let file =
-            options.write(true).create_new(true).mode(FIRST_MODE).size_hint(size).open(&self.client, path).await?;
-        self.write_and_close(file, node, written).await
     }
 
     async fn rewrite(&self, path: &Path, node: NodeId) -> Result<()> {
@@ -155,15 +187,16 @@ impl Upload<'_> {
         // The first write to a shared file copies it, unless it was emptied.
         let is_overwritten = written.first().is_some_and(|first| first.start == 0 && first.end >= base_size);
         file.set_len(if is_overwritten { 0 } else { base_size }).await?;
-        self.write_and_close(file, node, written).await
+        self.write(&mut file, node, written).await?;
+        file.close().await
     }
 
-    async fn write_and_close(&self, mut file: File, node: NodeId, written: Vec<Range<u64>>) -> Result<()> {
+    async fn write(&self, file: &mut File, node: NodeId, written: Vec<Range<u64>>) -> Result<()> {
         let end = written.last().map(|last| last.end);
         let pieces = written.into_iter().flat_map(|range| {
             (range.start..range.end).step_by(PIECE_BYTES as usize).map(move |at| at..range.end.min(at + PIECE_BYTES))
         });
-        let open = &file;
+        let open = &*file;
         let write = async |piece: Range<u64>| {
             let offset = piece.start;
             self.with_bytes(node, piece, async |data| open.write_bytes_at(offset, data).await).await
@@ -173,7 +206,7 @@ impl Upload<'_> {
         if end != Some(size) {
             file.set_len(size).await?;
         }
-        file.close().await
+        Ok(())
     }
 
     /// Reads bytes that the job has written as soon as there is memory for them, and gives them to a call.
@@ -190,43 +223,8 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Sets all attributes. The identity comes last, because any other change would end its ctime (R158).
     async fn finish(&self, path: &Path, node: NodeId, mut stale_xattrs: Vec<Bytes>) -> Result<()> {
-        let (shown, mut xattrs) =
-            self.in_tree(|tree| Ok((tree.stored_attributes(node)?, tree.xattrs(node)?.to_vec())))?;
-        if !self.client.map().allows_acls() {
-            xattrs.retain(|xattr| !XATTRS.contains(&&xattr.name[..]));
-            stale_xattrs.retain(|name| !XATTRS.contains(&&name[..]));
-        }
-        let place = Node::at(&self.client, path)?;
-        let (caller, target) = place.caller_and_target();
-        let unchanged = SetAttrRequest { caller: caller.clone(), target: Some(target.clone()), ..Default::default() };
-        let mut last = unchanged.clone();
-        if self.sets_owners {
-            last.uid = Some(shown.uid);
-            last.gid = Some(shown.gid);
-            // A change of the owner removes capabilities, so it comes before these.
-            if !xattrs.is_empty() {
-                place.request(Op::SetAttr(std::mem::replace(&mut last, unchanged))).await?;
-            }
-        }
-        for name in stale_xattrs {
-            let request =
-                RemoveXattrRequest { caller: caller.clone(), target: Some(target.clone()), name, follow: false };
-            match place.request(Op::RemoveXattr(request)).await {
-                Err(error) if error.errno() != Errno::ENODATA => return Err(error),
-                _ => {}
-            }
-        }
-        for Xattr { name, value } in xattrs {
-            let target = Some(target.clone());
-            let request = SetXattrRequest { caller: caller.clone(), target, name, value, ..Default::default() };
-            place.request(Op::SetXattr(request)).await?;
-        }
-        last.mode = (shown.kind != FileKind::Symlink).then_some(shown.mode);
-        last.atime = Some(shown.atime);
-        last.mtime = Some(shown.mtime);
-        last.job_identity = Some(Box::new(JobIdentity { number: node.0, ctime: shown.ctime }));
-        place.request(Op::SetAttr(last)).await.map(drop)
+        stale_xattrs.retain(|name| self.is_stored(name));
+        copy::Target::at(&self.client, path, false)?.overwrite(&self.copy_of(node)?, &stale_xattrs).await
     }
 }

@@ -135,21 +135,41 @@ impl Loader {
     }
 
     fn node_of(&self, entry: &TreeEntry, dir: NodeId) -> Node {
-        let TreeEntry { mode, uid, gid, device, atime, mtime, ctime, .. } = *entry;
+        let TreeEntry {
+            mode,
+            uid,
+            gid,
+            device,
+            size,
+            hole_bytes,
+            atime,
+            mtime,
+            ctime,
+            content,
+            ref xattrs,
+            ref link_target,
+            // `TreeEntry::kind` decodes it.
+            kind: _,
+            // `add_entry` finds the place and the inode of the entry by these.
+            parent: _,
+            name: _,
+            number: _,
+            link_salt: _,
+        } = *entry;
         let Owner { uid, gid } = self.tree.only_owner.unwrap_or(Owner { uid, gid });
         let kind = entry.kind();
         let (body, size) = match kind {
             FileKind::File => {
-                let base_stored_bytes = entry.size.saturating_sub(entry.hole_bytes);
-                (Body::File(FileBody { id: entry.content, base_stored_bytes, ..FileBody::default() }), entry.size)
+                let base_stored_bytes = size.saturating_sub(hole_bytes);
+                (Body::File(FileBody { id: content, base_stored_bytes, ..FileBody::default() }), size)
             }
             FileKind::Directory => (Body::Directory(Directory::new(dir)), DIRECTORY_BYTES),
-            FileKind::Symlink => (Body::Symlink(entry.link_target[..].into()), entry.link_target.len() as u64),
+            FileKind::Symlink => (Body::Symlink(link_target[..].into()), link_target.len() as u64),
             _ => (Body::Special, 0),
         };
         let links = if kind == FileKind::Directory { 2 } else { 1 };
         let attributes = Attributes { kind, mode, uid, gid, links, device, size, atime, mtime, ctime };
-        Node { attributes, body, xattrs: Xattrs::of(&entry.xattrs), base_name: None, is_changed: false, lookups: 0 }
+        Node { attributes, body, xattrs: Xattrs::of(xattrs), base_name: None, is_changed: false, lookups: 0 }
     }
 
     /// Returns the tree, after the answers for all rests. The job can have so many inodes of its own at one time.

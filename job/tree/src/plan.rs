@@ -2,18 +2,17 @@
 //!
 //! 1. Each inode of the base that lives on under other names is *parked*: it gets a temporary name in the top directory.
 //! 2. The other names that are gone or replaced are removed.
-//! 3. Level by level, parked inodes get their names, and new ones are created.
+//! 3. Level by level, parked inodes get their names, and new ones are created with their attributes.
 //! 4. Changed files of the base get their bytes. A changed inode gets its further names as real links.
-//! 5. Each inode that these steps or the job have changed gets its attributes.
+//! 5. Each other inode that these steps or the job have changed gets its attributes. So do new directories and new inodes
+//!    with several names, because the later steps have changed their times.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use pando_proto::acl::{DEFAULT_XATTR, XATTRS};
-use pando_proto::mds::FileKind;
 use rustc_hash::FxHashMap;
 
-use crate::node::{BaseName, Node};
+use crate::node::BaseName;
 use crate::{NodeId, Result, Tree};
 
 /// One change of the clone. Paths begin at its top.
@@ -24,7 +23,7 @@ pub enum Step {
     Rename { from: Vec<u8>, to: Vec<u8> },
     /// Removes a name, and all below a directory.
     Remove { path: Vec<u8>, is_dir: bool },
-    /// Creates a new inode with its bytes.
+    /// Creates a new inode with its bytes, and without inherited ACLs. Unless it is a directory, it gets its attributes.
     Create { path: Vec<u8>, node: NodeId },
     /// Gives a file of the base its [changes](Tree::file_changes).
     Rewrite { path: Vec<u8>, node: NodeId },
@@ -41,8 +40,6 @@ struct Name {
     dir: NodeId,
     /// Set if the base has the same inode under this name.
     in_base: Option<BaseName>,
-    /// An inode that is created under this name may inherit an ACL.
-    inherits_acl: bool,
 }
 
 /// The names that a plan needs.
@@ -54,17 +51,11 @@ struct Survey {
     dirs: FxHashMap<NodeId, Vec<u8>>,
 }
 
-fn has_had_default_acl(node: &Node) -> bool {
-    node.xattrs.get(DEFAULT_XATTR).is_some() || node.xattrs.removed().iter().any(|name| name == DEFAULT_XATTR)
-}
-
 fn survey(tree: &Tree) -> Result<Survey> {
     let mut survey = Survey::default();
-    let mut waiting = vec![(NodeId::TOP, Vec::new(), 0, false)];
-    while let Some((dir, dir_path, depth, has_inherited_acl)) = waiting.pop() {
-        let parent = tree.node(dir)?;
-        let directory = parent.directory()?;
-        let inherits_acl = has_inherited_acl || has_had_default_acl(parent);
+    let mut waiting = vec![(NodeId::TOP, Vec::new(), 0)];
+    while let Some((dir, dir_path, depth)) = waiting.pop() {
+        let directory = tree.node(dir)?.directory()?;
         for (_, name, id) in directory.entries_after(0) {
             let node = tree.node(id)?;
             if !node.is_changed && !node.is_dir() {
@@ -72,12 +63,12 @@ fn survey(tree: &Tree) -> Result<Survey> {
             }
             let path = if dir_path.is_empty() { name.to_vec() } else { [&dir_path[..], name].join(&b'/') };
             if node.is_dir() {
-                waiting.push((id, path.clone(), depth + 1, inherits_acl && node.base_name.is_none()));
+                waiting.push((id, path.clone(), depth + 1));
             }
             if node.is_changed {
                 let index = directory.base_index(name).filter(|index| directory.base[*index].node == id);
                 let in_base = index.map(|index| BaseName { dir, index: index as u32 });
-                survey.changed.entry(id).or_default().push(Name { path, depth, dir, in_base, inherits_acl });
+                survey.changed.entry(id).or_default().push(Name { path, depth, dir, in_base });
             }
         }
         survey.dirs.insert(dir, dir_path);
@@ -124,10 +115,10 @@ impl Planner {
             }
             (None, None) => {
                 self.placements.entry(first.depth).or_default().push(Step::Create { path: path.clone(), node: id });
-                stale_xattrs.clear();
-                if first.inherits_acl && node.attributes.kind != FileKind::Symlink {
-                    stale_xattrs.extend(XATTRS.map(Bytes::from_static));
+                if !node.is_dir() && names.len() == 1 {
+                    return Ok(());
                 }
+                stale_xattrs.clear();
             }
         }
         if node.base_name.is_some() && node.file().is_ok_and(|file| file.changed.is_some()) {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use pando_client::{Errno, OpenOptions, XattrMode};
+use pando_client::{DirectoryLimit, Errno, OpenOptions, XattrMode};
 use pando_mirror::{End, Mirror, MirrorError, Options, Refusal};
 use pando_proto::acl;
 
@@ -209,6 +209,34 @@ async fn r147_a_write_behind_the_hash_of_a_removed_file_is_kept() {
     };
     assert!(matches!(a.with_mirror(&b, options.clone(), run).await, Err(MirrorError::Interference(_))));
     assert_ne!(file.metadata().await.unwrap().nlink(), 0);
+}
+
+#[tokio::test]
+async fn r147_a_round_and_a_promotion_keep_the_inline_limits() {
+    let (a, b) = mirrored("changed/ cleared/").await;
+    let limits = async || {
+        let own = async |dir| b.get_xattr(dir, pando_proto::INLINE_LIMIT_XATTR).await.unwrap_or_default();
+        [own("/d/changed").await, own("/d/cleared").await, own("/d/new").await]
+    };
+    a.make("new/").await;
+    for dir in ["/d/changed", "/d/cleared", "/d/new"] {
+        a.set_inline_limit(dir, DirectoryLimit::Bytes(0)).await.unwrap();
+    }
+    a.make("new/file").await;
+    a.mirror_to(&b).await;
+    assert_eq!(limits().await, ["0"; 3]);
+
+    a.set_inline_limit("/d/changed", DirectoryLimit::Auto).await.unwrap();
+    a.set_inline_limit("/d/cleared", DirectoryLimit::Inherit).await.unwrap();
+    a.mirror_to(&b).await;
+    assert_eq!(limits().await, ["auto", "", "0"]);
+
+    // The promotion returns to the last complete state, before this round.
+    a.set_inline_limit("/d/cleared", DirectoryLimit::Bytes(9)).await.unwrap();
+    a.make("-new/ cleared/1/2/3/4/ cleared/file cleared/1/2/3/4/file").await;
+    a.interrupt(&b, 1).await;
+    b.promote_target(false).await.unwrap();
+    assert_eq!(limits().await, ["auto", "", "0"]);
 }
 
 #[tokio::test]

@@ -88,6 +88,8 @@ pub enum Feature {
     LifecycleForms,
     /// Only the trashes that ask for it expire early, and an emptied trash stays empty after a merge (R99, R100).
     LastingTrashes,
+    /// One put creates a copy with all its attributes (R155).
+    WholeCopies,
 }
 
 impl Feature {
@@ -131,6 +133,7 @@ impl Feature {
             | Self::CloneLinks
             | Self::Evictions
             | Self::LifecycleForms
+            | Self::WholeCopies
             | Self::LastingTrashes => 5,
         }
     }

@@ -6,6 +6,7 @@ use fuser::{
     Errno, FileAttr, FileType, Generation, INodeNo, LockOwner, LockType, Mode, OpenFlags, TimeOrNow, XattrFlags,
 };
 use pando_client::{Error, FileKind, FileLock, LockKind, Metadata, Reason, SetTime, XattrMode};
+use pando_proto::mds::Attr;
 use rustix::fs::OFlags;
 
 use crate::Result;
@@ -90,10 +91,43 @@ pub fn xattr_mode(flags: XattrFlags) -> Result<XattrMode> {
 
 /// Converts attributes. `ino` is the number that the kernel uses.
 pub fn attributes(ino: INodeNo, found: &Metadata, mount: &Mounted) -> FileAttr {
+    let Attr {
+        mode,
+        mode_with_acl,
+        uid,
+        gid,
+        nlink,
+        device,
+        size,
+        // `Metadata` converts these.
+        kind: _,
+        hole_bytes: _,
+        atime: _,
+        mtime: _,
+        ctime: _,
+        birth_time: _,
+        // The caller has chosen the number.
+        ino: _,
+        lasting_ino: _,
+        inherited_ino: _,
+        // stat(2) has no place for these.
+        entries: _,
+        parent: _,
+        version: _,
+        received_at: _,
+        digest: _,
+        tag_ino: _,
+        tag_version: _,
+        is_unfilled: _,
+        is_shared: _,
+        is_guarded_link: _,
+        origin_id: _,
+        origin_snapshot: _,
+    } = *found.as_proto();
     let options = &mount.options;
     FileAttr {
         ino,
-        size: found.len(),
+        size,
         blocks: if found.is_file() { found.stored_len().div_ceil(BLOCK_BYTES) } else { 0 },
         atime: found.accessed(),
         mtime: found.modified(),
@@ -101,11 +135,11 @@ pub fn attributes(ino: INodeNo, found: &Metadata, mount: &Mounted) -> FileAttr {
         crtime: found.created(),
         kind: file_type(found.kind()),
         // R101: without ACLs, the kernel checks only the mode.
-        perm: if mount.has_acls { found.mode() } else { found.as_proto().mode } as u16,
-        nlink: found.nlink(),
-        uid: options.uids.to_local(found.uid()),
-        gid: options.gids.to_local(found.gid()),
-        rdev: found.device(),
+        perm: if mount.has_acls { mode_with_acl.unwrap_or(mode) } else { mode } as u16,
+        nlink,
+        uid: options.uids.to_local(uid),
+        gid: options.gids.to_local(gid),
+        rdev: device,
         blksize: PREFERRED_IO_BYTES,
         flags: 0,
     }

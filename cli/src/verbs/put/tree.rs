@@ -116,6 +116,9 @@ impl Put {
             // An earlier copy has left the directory read-only. If it has another owner, its entries report the error.
             let _ = self.client.set_permissions(&to, mode).await;
         }
+        if let Some(attributes) = &attributes {
+            attributes.set_inline_limit(&self.client, &to).await?;
+        }
         let entries = dir.entries().map_err(local)?;
         // With the dot, the path leads to the directory also if the user has named a symlink.
         let attributes = attributes.map(|attributes| (if follow { to.join(".") } else { to.clone() }, attributes));

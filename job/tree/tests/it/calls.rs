@@ -170,7 +170,7 @@ fn r160_a_plan_removes_the_attributes_that_only_the_clone_would_have() {
         Step::Finish { path, stale_xattrs, .. } => (String::from_utf8(path).unwrap(), stale_xattrs.len()),
         other => panic!("{other:?}"),
     });
-    let expected = [("dir", 1), ("program", 1), ("dir/heir", 2), ("dir/plain", 2)];
+    let expected = [("dir", 1), ("program", 1)];
     assert_eq!(Vec::from_iter(stale), expected.map(|(path, count)| (path.to_owned(), count)));
 }
 

@@ -234,6 +234,14 @@ impl Job {
         let identity = |(path, node): (&String, &NodeId)| (ino(&clone.join(path)), (*node, BASE_TIME));
         let mut identities = BTreeMap::from_iter(numbers_in_base.iter().map(identity));
         let at = |path: &[u8]| clone.join(str::from_utf8(path).unwrap());
+        let mut set_attributes = |path: &Path, node| {
+            let (shown, _) = self.tree.attributes(node).unwrap();
+            if shown.kind != FileKind::Symlink {
+                fs::set_permissions(path, Permissions::from_mode(shown.mode)).unwrap();
+            }
+            set_mtime(path, shown.mtime);
+            identities.insert(ino(path), (node, shown.ctime));
+        };
         for mut stage in plan(&self.tree, "moved-").unwrap() {
             stage.shuffle(dice);
             for step in stage {
@@ -245,19 +253,19 @@ impl Job {
                     Step::Remove { path, is_dir: false } => fs::remove_file(at(&path)).unwrap(),
                     Step::Create { path, node } => match self.tree.attributes(node).unwrap().0.kind {
                         FileKind::Directory => fs::create_dir(at(&path)).unwrap(),
-                        FileKind::Symlink => symlink("target", at(&path)).unwrap(),
-                        _ => File::create_new(at(&path)).map(|_| self.write_changes(&at(&path), node)).unwrap(),
+                        FileKind::Symlink => {
+                            symlink("target", at(&path)).unwrap();
+                            set_attributes(&at(&path), node);
+                        }
+                        _ => {
+                            File::create_new(at(&path)).unwrap();
+                            self.write_changes(&at(&path), node);
+                            set_attributes(&at(&path), node);
+                        }
                     },
                     Step::Rewrite { path, node } => self.write_changes(&at(&path), node),
                     Step::Link { from, to } => fs::hard_link(at(&from), at(&to)).unwrap(),
-                    Step::Finish { path, node, .. } => {
-                        let (shown, _) = self.tree.attributes(node).unwrap();
-                        if shown.kind != FileKind::Symlink {
-                            fs::set_permissions(at(&path), Permissions::from_mode(shown.mode)).unwrap();
-                        }
-                        set_mtime(&at(&path), shown.mtime);
-                        identities.insert(ino(&at(&path)), (node, shown.ctime));
-                    }
+                    Step::Finish { path, node, .. } => set_attributes(&at(&path), node),
                 }
             }
         }

@@ -12,11 +12,12 @@ use super::link::add_name;
 use super::parents::MissingParents;
 use super::remove::{drop_link, drop_name};
 use super::write_file::check_limit;
-use super::{condition, xattr};
+use super::{condition, put_copy, xattr};
+use crate::features::hooks::check_living;
 use crate::files::data::check_writable;
 use crate::files::object_writers::may_be_written;
 use crate::operation::acl;
-use crate::operation::interrupt::{OpResult, invalid};
+use crate::operation::interrupt::{Interrupt, OpResult, invalid};
 use crate::operation::permission::{Credentials, EXECUTE, READ, WRITE};
 use crate::operation::resolve::{Entry, Resolved, Tree, entry, find_dir, remote_owner, walk};
 use crate::operation::view::View;
@@ -27,6 +28,9 @@ use crate::subtree::cross_subtree::check::check_victim;
 use crate::subtree::cross_subtree::plan::load_target;
 
 pub(crate) fn run(view: &mut View<'_>, request: &PutFileRequest) -> OpResult<PutFileResponse> {
+    if !request.copy.is_empty() {
+        return put_copy::run(view, request);
+    }
     let who = Credentials::new(request.caller.as_ref());
     let mode = NewMode { mode: request.mode & !(S_ISUID | S_ISGID), umask: request.umask };
     let mut is_new_dir = false;
@@ -56,6 +60,9 @@ pub(crate) fn run(view: &mut View<'_>, request: &PutFileRequest) -> OpResult<Put
             }
             None => change_directory(view, who, request)?,
         },
+        Some(Content::LinkTarget(_) | Content::Special(_)) => {
+            return Err(invalid("a put creates a symlink or a special file only as a copy"));
+        }
         None => return Err(invalid("the request has no content")),
     };
     if let Some(replaced) = replaced {
@@ -146,7 +153,7 @@ fn inherit_permissions(who: Credentials<'_>, inode: &mut Inode, replaced: &Inode
     }
 }
 
-fn create_inline(
+pub(super) fn create_inline(
     view: &mut View<'_>,
     who: Credentials<'_>,
     entry: &Entry,
@@ -161,7 +168,7 @@ fn create_inline(
     Ok((ino, Inode { size, ..inode }))
 }
 
-fn name_unnamed(view: &mut View<'_>, who: Credentials<'_>, entry: &Entry, ino: Ino) -> OpResult<Inode> {
+pub(super) fn name_unnamed(view: &mut View<'_>, who: Credentials<'_>, entry: &Entry, ino: Ino) -> OpResult<Inode> {
     if view.owner(ino)?.is_some() {
         return Err(Errno::EXDEV.into());
     }
@@ -184,8 +191,11 @@ fn move_file(
     if dir == entry.dir || !is_file_name(&source.name) {
         return Err(invalid("a put moves a file only from a name in another directory"));
     }
-    if view.owner(dir)?.is_some() {
-        return Err(Errno::EXDEV.into());
+    match view.owner(dir) {
+        Ok(None) => {}
+        // A new directory of another subtree may not be in the pool yet, and then looks like a removed one.
+        Ok(Some(_)) | Err(Interrupt::Posix(Errno::ESTALE)) => return Err(Errno::EXDEV.into()),
+        Err(interrupt) => return Err(interrupt),
     }
     let dir_inode = Tree::inode(view, dir)?;
     if !is_dir(&dir_inode) {
@@ -206,11 +216,26 @@ fn move_file(
     }
     check_writable(view, ino)?;
     check_directory(who, &entry.dir_inode)?;
-    view.check_living(entry.dir)?;
-    view.check_living(dir)?;
+    check_living(view, entry.dir)?;
+    check_living(view, dir)?;
 
     let now = view.now();
     let Inode { uid, gid, mode, xattrs, .. } = new_inode(who, (entry.dir, &entry.dir_inode), FileKind::File, mode, now);
+    #[rustfmt::skip]
+    let Inode {
+        // The file gets these as a new one would, or from the put.
+        uid: _, gid: _, mode: _, xattrs: _, atime: _, mtime: _, ctime: _, birth_time: _, parent: _, name: _, digest: _,
+        // It keeps its content.
+        kind: _, size: _, hole_bytes: _, home: _, pool: _, object_size: _, max_size: _, truncate_seq: _, generation: _,
+        spill_generation: _, inline_version: _, body_shard: _, body_vintage: _, origin: _, lost_parts: _, object_history: _,
+        is_being_written: _, tag_ino: _, tag_version: _,
+        // It stays the same inode for snapshots, trashes, jobs and locks.
+        nlink: _, version: _, stamp: _, owed_to: _, received_at: _, retention: _, other_retentions: _, unfilled_ino: _,
+        inherited_ino: _, was_linked: _, link_salt: _, job_ctime: _, is_guarded_link: _, clone_state: _, locks: _,
+        // A file with a name has none of these.
+        dead: _, orphan_of: _, is_linkable: _, device: _, link_target: _, entries: _, inline_limit_plus_one: _, replaced: _,
+        first_after_promotion: _, placed_at: _,
+    } = *inode;
     let mut moved = Inode { uid, gid, mode, xattrs, atime: now, mtime: now, birth_time: now, ..(*inode).clone() };
     touch(&mut moved, now);
     set_name(&mut moved, entry.dir, &entry.name);

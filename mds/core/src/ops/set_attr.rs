@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use pando_proto::mds::{SetAttrRequest, SetAttrResponse};
+use pando_proto::mds::{JobIdentity, SetAttrRequest, SetAttrResponse};
 use pando_proto::{Errno, Ino};
 
 use super::flag;
@@ -20,8 +20,10 @@ pub(crate) fn run(view: &mut View<'_>, request: &SetAttrRequest) -> OpResult<Set
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = target(view, who, request)?;
     let mut changed = (*inode).clone();
-    change_owner(who, request, &mut changed)?;
-    change_mode(who, request, &mut changed)?;
+    change_owner(who, request.uid, request.gid, &mut changed)?;
+    if let Some(mode) = request.mode {
+        change_mode(who, mode, &mut changed)?;
+    }
     change_times(view, who, request, &inode, &mut changed)?;
     if let Some(size) = request.size.filter(|size| !request.extend_only || *size > inode.size) {
         change_size(view, who, request, ino, &inode, &mut changed, size)?;
@@ -47,14 +49,21 @@ pub(crate) fn run(view: &mut View<'_>, request: &SetAttrRequest) -> OpResult<Set
         touch(&mut changed, view.now());
     }
     if let Some(identity) = &request.job_identity {
-        // R158: a promotion gives the inode all its names as real links, so it leaves the names that it was split from.
-        changed = Inode { inherited_ino: identity.number, was_linked: false, link_salt: 0, ..changed };
-        changed.is_guarded_link = false;
-        set_job_ctime(&mut changed, identity.ctime);
+        set_job_identity(&mut changed, identity);
     }
     let reply = SetAttrResponse { attr: Some(attr(ino, &changed)), placement: placement(&changed) };
     view.put_inode(ino, Arc::new(changed));
     Ok(reply)
+}
+
+/// Stores what a job has shown for an inode. The next change of the ctime ends the one of the job (R158).
+pub(super) fn set_job_identity(inode: &mut Inode, identity: &JobIdentity) {
+    inode.inherited_ino = identity.number;
+    // A promotion gives the inode all its names as real links, so it leaves the names that it was split from.
+    inode.was_linked = false;
+    inode.link_salt = 0;
+    inode.is_guarded_link = false;
+    set_job_ctime(inode, identity.ctime);
 }
 
 /// Finds the inode: by the handle if the request has no target.
@@ -67,12 +76,17 @@ fn target(view: &mut View<'_>, who: Credentials<'_>, request: &SetAttrRequest) -
 }
 
 /// Changes user and group. Only root may change the user; the owner may choose one of his own groups.
-fn change_owner(who: Credentials<'_>, request: &SetAttrRequest, inode: &mut Inode) -> OpResult<()> {
-    if request.uid.is_none() && request.gid.is_none() {
+pub(super) fn change_owner(
+    who: Credentials<'_>,
+    uid: Option<u32>,
+    gid: Option<u32>,
+    inode: &mut Inode,
+) -> OpResult<()> {
+    if uid.is_none() && gid.is_none() {
         return Ok(());
     }
-    let uid = request.uid.unwrap_or(inode.uid);
-    let gid = request.gid.unwrap_or(inode.gid);
+    let uid = uid.unwrap_or(inode.uid);
+    let gid = gid.unwrap_or(inode.gid);
     let own = who.uid == inode.uid && uid == inode.uid && (gid == inode.gid || who.in_group(gid));
     if !who.is_root() && !own {
         return Err(Errno::EPERM.into());
@@ -85,8 +99,8 @@ fn change_owner(who: Credentials<'_>, request: &SetAttrRequest, inode: &mut Inod
     Ok(())
 }
 
-fn change_mode(who: Credentials<'_>, request: &SetAttrRequest, inode: &mut Inode) -> OpResult<()> {
-    let Some(mode) = request.mode else { return Ok(()) };
+/// Changes the mode. Only the owner and root may do that.
+pub(super) fn change_mode(who: Credentials<'_>, mode: u32, inode: &mut Inode) -> OpResult<()> {
     if !who.owns(inode) {
         return Err(Errno::EPERM.into());
     }

@@ -8,10 +8,12 @@ use pando_mds_core::check::{Finding, Part, TreeCheck, inodes_of_record};
 use pando_mds_core::records::Key;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
+use pando_proto::mds::put_file_request::Content;
 use pando_proto::mds::*;
 use pando_proto::{ClientId, Errno, Ino, Reason};
 use proptest::prelude::*;
 
+use crate::model::acl::{ACCESS, DEFAULT, acl_of, encoded};
 use crate::model::{Id, Model, ROOT};
 use crate::rig::*;
 
@@ -35,7 +37,7 @@ struct Step {
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let uid = prop_oneof![6 => Just(0u32), 1 => Just(1), 1 => Just(2)];
-    let step = (0u8..38, 0..PATHS.len(), 0..PATHS.len(), any::<u16>(), uid);
+    let step = (0u8..42, 0..PATHS.len(), 0..PATHS.len(), any::<u16>(), uid);
     prop::collection::vec(step.prop_map(|(what, a, b, x, uid)| Step { what, a, b, x, uid }), 1..120)
 }
 
@@ -186,6 +188,7 @@ impl World {
             28 => self.rig.end_late(),
             29 | 30 => (0..x % 4).for_each(|_| self.rig.durable()),
             34 => self.rig.purge(),
+            38..=41 => self.put_copy(step, path),
             31 => {
                 self.rig.ns.evict(usize::from(x % 1000));
             }
@@ -224,6 +227,38 @@ impl World {
             assert_eq!(error.reason == Reason::TooLargeForInline, expected == Err(Errno::EFBIG));
         }
         self.compare(step, op, result, expected.map(|_| ()));
+    }
+
+    /// R155: a put with the attributes of a copy.
+    fn put_copy(&mut self, step: Step, path: &str) {
+        let x = step.x;
+        let content = match step.what {
+            38 | 39 => Content::Data(bytes_of(x, INLINE_LIMIT as usize).into()),
+            40 => Content::Directory(true),
+            _ => Content::LinkTarget(TARGETS[usize::from(x) % TARGETS.len()].into()),
+        };
+        let mut xattrs = vec![("user.0", bytes_of(x, 20)), ("trusted.0", vec![1])];
+        if !matches!(content, Content::LinkTarget(_)) {
+            xattrs.extend([(ACCESS, encoded(&acl_of(x / 7))), (DEFAULT, encoded(&acl_of(x / 11)))]);
+        }
+        let chosen = xattrs.into_iter().enumerate().filter(|(at, _)| x >> (2 * at) & 3 == 0);
+        let first = CopyAttributes {
+            uid: Some(u32::from(x >> 8) % 3),
+            gid: Some(u32::from(x >> 10) % 3),
+            mode: MODES[step.b % MODES.len()],
+            atime: Some(x.into()),
+            mtime: (x & 1 == 0).then_some(-5),
+            xattrs: chosen.map(|(_, (name, value))| Xattr { name: name.into(), value: value.into() }).collect(),
+            job_identity: None,
+        };
+        let second = CopyAttributes { uid: None, ..first.clone() };
+        let third = CopyAttributes { gid: None, ..second.clone() };
+        let copy = [first, second, third][..1 + step.b % 3].to_vec();
+        let request = PutFileRequest { caller: caller(step.uid), target: at(path), ..Default::default() };
+        let op = Op::PutFile(PutFileRequest { content: Some(content.clone()), copy: copy.clone(), ..request }.into());
+        let result = self.run(&op);
+        let expected = self.rig.model.put_copy(self.rig.now, step.uid, path, &content, &copy);
+        self.compare(step, op, result, expected);
     }
 
     fn stat(&mut self, step: Step, path: &str) {

@@ -62,6 +62,7 @@ mod typed_input;
 mod up;
 mod usage;
 mod verbs;
+mod whole_copies;
 mod workspace_steps;
 mod workspaces;
 

@@ -26,57 +26,13 @@ fn uploads_in_slots_of_7d2f19a1_continue_and_lifecycle_rules_stay() {
     if !cfg!(feature = "s3") {
         return;
     }
-    run(r#". "$fixtures/../40230585/s3.sh"; gateway=127.0.0.1:$free_port
-        env -u PANDO_CREDENTIAL pando s3 serve /buckets --keys keys --listen $gateway &
-        wait_for s3 GET bucket
-        { describe_bucket; s3 GET 'cache?lifecycle='; echo; } | diff - "$fixtures/s3.txt"
-        id_of() { s3 GET "${1%/*}?prefix=${1#*/}&uploads=" | element UploadId; }
-        s3 GET 'bucket/in-parts?partNumber=1' >first; s3 GET 'bucket/in-parts?partNumber=2' >last
-
-        # The upload has the parts and the headers of the object `in-parts`.
-        complete_upload bucket/unfinished $(id_of bucket/unfinished)
-        headers_of() { describe_object bucket/$1 | cut -d' ' -f2- | grep -v ^last-modified; }
-        headers_of in-parts >expected; headers_of unfinished | diff - expected
-
-        # The missing part goes into its slot, so the shared file of the upload becomes the object.
-        id=$(id_of cache/with-gap); head -c 5M /dev/urandom >middle
-        shared=$(pando --json ls -l /buckets/cache/.pando-s3-1000/$id | jq 'select(.name == "data").ino')
-        s3 PUT "cache/with-gap?partNumber=2&uploadId=$id" --upload-file middle; complete_upload cache/with-gap $id
-        s3 GET cache/with-gap | cmp - <(cat first middle last)
-        pando --json stat /buckets/cache/with-gap | jq -e ".ino == $shared and .uid == 1000 and .gid == 1001"
-
-        complete_upload cache/resent $(id_of cache/resent); s3 GET cache/resent >resent
-        cmp -n 5M resent first; tail -c +$((5 * 1024 * 1024 + 1)) resent >second
-        grep -q '^second attempt, ' second; [ $(wc -c <second) = 1000 ]
-        for bucket in bucket cache; do s3 GET "$bucket?uploads=" >uploads; fails grep '<Upload>' uploads; done
-        s3 DELETE bucket/dir/large; says ENOENT pando stat /buckets/bucket/dir"#);
+    run(include_str!("uploads_in_slots_of_7d2f19a1_continue_and_lifecycle_rules_stay.sh"));
 }
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn jobs_see_the_bases_of_7d2f19a1_as_before_and_use_its_prefetch_files() {
-    run(r#". "$fixtures/jobs.sh"; mkdir src
-        job() { pando run /ci/$1 --local --at src "${@:3}" -- bash -ec "$2"; }
-        for base in main branch; do
-          job $base identify --json 2>summary | diff - "$fixtures/job-$base.txt"
-          grep '^{' summary | jq -e '.fetches == 0 and .reused_bytes > 400000 and
-            ([.entries, .fetched_bytes, .disk_cache_bytes, .stored_entries, .stored_bytes, .prefetch_file_bytes, .fuse_requests]
-            | all(type == "number")) and .promoted == false and (.path | type == "string")'
-        done
-        pando --json clone --list /ci/branch | jq -e '.ends_ns > .created_ns'
-
-        # The old links are still one file, also after a promotion, and the branch keeps its own.
-        job main 'echo fourth >>lib/a; cmp lib/a moved/c; identify' --promote >left
-        job main identify | diff - left; job main 'grep fourth lib/b'
-        job branch identify | diff - "$fixtures/job-branch.txt"
-
-        pando --json workspace open /ci/branch --at src >opened
-        for status in "$(<opened)" "$(pando --json workspace ls | grep -F "$PWD/src")"; do
-          jq -e '[.path, .state, .base, .promotes_to, .pid, .expires_ns | type] ==
-            ["string", "string", "string", "string", "number", "number"]' <<<"$status"
-        done
-        pando workspace exec src -- bash -ec identify | diff - "$fixtures/job-branch.txt"
-        pando workspace close src; wait_for pando fsck"#);
+    run(include_str!("jobs_see_the_bases_of_7d2f19a1_as_before_and_use_its_prefetch_files.sh"));
 }
 
 #[test]
@@ -87,4 +43,15 @@ fn files_in_shared_pages_of_7d2f19a1_outlast_the_deletion_of_neighbours() {
         echo changed | tee expected/12 | pando put - /tree/pages/12
         kill $cluster; wait $cluster; start_old_cluster $up_flags
         pando get -r /tree/pages found; diff -r expected found; pando fsck"#);
+}
+
+/// An OSD that never returns keeps the cluster at the feature level of 0.6.
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r155_copies_get_their_attributes_at_the_feature_level_of_0_6() {
+    let start = r"rm -r data/osd.2; start_old_cluster --secure --osds 3 --replicas 2 --mds 2
+        export PANDO_CREDENTIAL=$PWD/data/credentials/admin.root.pem; pando setting set down_out_millis 1000";
+    let end = "pando --json status | jq -e '.feature_level == 4'";
+    let script = format!("{start}\n{}\n{end}", crate::cli::whole_copies::FOUR_WAYS);
+    super::run_with_archive("7d2f19a1", include_bytes!("../../../data/7d2f19a1/data.tar.zst"), &script);
 }

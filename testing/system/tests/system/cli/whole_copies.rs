@@ -1,0 +1,21 @@
+//! Restores, mirrors, promotions and `put -p` create a copy with its attributes in one request (R155).
+
+use crate::cli::mount_scripts::run_script;
+
+/// Copies a tree in all four ways in a running cluster, and compares the results.
+pub const FOUR_WAYS: &str = include_str!("whole_copies/four_ways.sh");
+
+#[test]
+fn r155_a_small_copy_takes_one_request() {
+    run_script(include_str!("whole_copies/one_request.sh"));
+}
+
+#[test]
+fn r155_copies_of_all_kinds_get_their_attributes_and_inherit_no_acl() {
+    run_script(&format!("start_cluster\n{FOUR_WAYS}"));
+}
+
+#[test]
+fn backups_and_copies_with_attributes_keep_the_inline_limit() {
+    run_script(include_str!("whole_copies/inline_limits.sh"));
+}
