@@ -279,8 +279,7 @@ impl MonClient {
             Some(own) => (own.nonce, own.description),
             None => (session.nonce.clone().into(), session.description.clone()),
         };
-        let request =
-            RegisterClientRequest { nonce, description, wants_reduced_map: true, ..RegisterClientRequest::default() };
+        let request = RegisterClientRequest { nonce, description, wants_reduced_map: true, ..new_session() };
         let (registered, map) = self.register_session(request).await?;
         if registered != client {
             // The session had ended, so the mons have registered a new one.
