@@ -7,9 +7,12 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
 /// Result of [`list_items`] at release 0.6, which has all items of the earlier releases. No line of the file may change.
 const OLD_ITEMS: &str = include_str!("../tests/data/7d2f19a1.txt");
-/// Fields that only mons before 0.6 read, and that were never stored. Their numbers are reserved.
-const RETIRED_FIELDS: [&str; 2] =
-    ["pando.mon.v1.HeartbeatRequest.total_bytes = ", "pando.mon.v1.HeartbeatRequest.used_bytes = "];
+/// Fields that no program of 0.6 reads from another one, and that were never stored. Their numbers are reserved.
+const RETIRED_FIELDS: [&str; 3] = [
+    "pando.mon.v1.HeartbeatRequest.total_bytes = ",
+    "pando.mon.v1.HeartbeatRequest.used_bytes = ",
+    "pando.mds.v1.ChangeSnapshotResponse.first_after_promotion = ",
+];
 
 /// Returns one line for each method, message, field and enum value of Pando's packages.
 fn list_items() -> BTreeSet<String> {

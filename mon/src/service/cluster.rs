@@ -139,7 +139,17 @@ impl ClusterService for Cluster {
         let recipient = Recipient::of(&request);
         let request = request.into_inner();
         let feature_level = request.version.unwrap_or_default().feature_level;
-        check_level(OLDEST_LEVEL, "client", feature_level)?;
+        if request.version.is_none() && request.wants_reduced_map {
+            // To announce its handles, a client of 0.6 repeats its registration without the version.
+            let map = self.0.read().await.map_err(|error| self.0.to_status(error))?;
+            if !map.sessions.values().any(|session| session.nonce == request.nonce) {
+                return Err(
+                    Error::new(Reason::StaleSession, "this session was closed or evicted: connect again").into()
+                );
+            }
+        } else {
+            check_level(OLDEST_LEVEL, "client", feature_level)?;
+        }
         self.check_updated().await?;
         let command = Command::RegisterClient(RegisterClient {
             nonce: request.nonce.to_vec(),

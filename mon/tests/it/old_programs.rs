@@ -47,3 +47,19 @@ async fn r56_programs_before_0_6_learn_that_they_need_an_update() {
     assert_eq!((map.sessions.len(), map.osds.len(), map.ranks.len()), (1, 1, 0), "only the client of 0.6 is new");
     mon.stop().await;
 }
+
+#[tokio::test]
+async fn r56_a_client_of_0_6_announces_its_handles_without_a_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let mon = TestMon::start(single(dir.path())).await;
+    mon.client().get_map(Epoch(1)).await.unwrap();
+    let mut cluster = ClusterServiceClient::new(pando_rpc::channel(&mon.env.net, &mon.address()).unwrap());
+    let announcement = RegisterClientRequest { wants_reduced_map: true, ..session(0) };
+
+    let refusal = cluster.register_client(announcement.clone()).await.unwrap_err();
+    assert_eq!(Error::from_tonic(&refusal).reason, Reason::StaleSession, "its mount then connects again");
+    let first = RegisterClientRequest { without_handles: true, ..session(OLDEST_LEVEL) };
+    let client = cluster.register_client(first).await.unwrap().into_inner().client_id;
+    assert_eq!(cluster.register_client(announcement).await.unwrap().into_inner().client_id, client);
+    mon.stop().await;
+}

@@ -75,8 +75,8 @@ async fn registration_is_idempotent() {
 
     let channel = pando_rpc::channel(&mon.env.net, &mon.address()).unwrap();
     let mut service = ClusterServiceClient::new(channel);
-    let request =
-        RegisterClientRequest { nonce: vec![7; 16].into(), description: "twice".into(), ..Default::default() };
+    let version = Some(pando_mon_client::version());
+    let request = RegisterClientRequest { nonce: vec![7; 16].into(), version, ..Default::default() };
     let one = service.register_client(request.clone()).await.unwrap().into_inner().client_id;
     let two = service.register_client(request).await.unwrap().into_inner().client_id;
     assert_eq!(one, two);
