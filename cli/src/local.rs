@@ -5,15 +5,19 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use pando_proto::Errno;
 use rustix::fs::OFlags;
-use tempfile::{NamedTempFile, TempPath};
 
 use crate::attributes::Attributes;
 
 /// Symlinks in a row, as the kernel's limit.
 const MAX_LINKS: usize = 40;
+/// Names to try, where others with our process number were killed.
+const MAX_TRIES: usize = 1000;
+
+static MADE: AtomicU64 = AtomicU64::new(0);
 
 /// What a path leads to.
 #[derive(Debug)]
@@ -81,35 +85,50 @@ pub fn no_follow() -> OpenOptions {
     options
 }
 
-/// A file that is removed when it is dropped, unless it has taken its place.
+/// Removed when it is dropped, unless it has taken its place.
 #[derive(Debug)]
-pub struct Temporary(TempPath);
-
-/// Calls `make` with an unused name in the directory of `path`.
-fn make_beside<T>(path: &Path, make: impl FnMut(&Path) -> io::Result<T>) -> io::Result<NamedTempFile<T>> {
-    tempfile::Builder::new().prefix(".pando-get-").make_in(path.parent().unwrap_or(Path::new("/")), make)
+pub struct Temporary {
+    path: Option<PathBuf>,
 }
 
 impl Temporary {
     /// A new file in the same directory that only its owner may read.
     pub fn beside(path: &Path) -> io::Result<(Self, File)> {
-        let create = |name: &Path| OpenOptions::new().write(true).create_new(true).mode(0o600).open(name);
-        let (file, name) = make_beside(path, create)?.into_parts();
-        Ok((Self(name), file))
+        let dir = path.parent().unwrap_or(Path::new("/"));
+        for _ in 0..MAX_TRIES {
+            let number = MADE.fetch_add(1, Ordering::Relaxed);
+            let path = dir.join(format!(".pando-get-{}-{number}", std::process::id()));
+            match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
+                Ok(file) => return Ok((Self { path: Some(path) }, file)),
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(io::Error::from(io::ErrorKind::AlreadyExists))
     }
 
     /// Replaces `path` by a hard link to `existing`.
     pub(crate) fn link(existing: &Path, path: &Path) -> io::Result<()> {
-        Ok(make_beside(path, |name| fs::hard_link(existing, name))?.persist(path)?)
+        Self::replace_by(path, |name| fs::hard_link(existing, name))
     }
 
     /// Makes `path` a symlink. It replaces anything but a directory.
     pub(crate) fn symlink(target: &Path, path: &Path) -> io::Result<()> {
         let make = |name: &Path| std::os::unix::fs::symlink(target, name);
         match make(path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(make_beside(path, make)?.persist(path)?),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Self::replace_by(path, make),
             outcome => outcome,
         }
+    }
+
+    /// Replaces `path` by what `make` creates under a temporary name.
+    fn replace_by(path: &Path, make: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+        let (temporary, _) = Self::beside(path)?;
+        if let Some(name) = &temporary.path {
+            fs::remove_file(name)?;
+            make(name)?;
+        }
+        temporary.rename_to(path)
     }
 
     /// Gives the file its name, and the mode and owner of the one `before`; without that `mode`.
@@ -122,7 +141,19 @@ impl Temporary {
     }
 
     /// Gives the file its name. Mode and owner stay as they are.
-    pub(crate) fn rename_to(self, path: &Path) -> io::Result<()> {
-        Ok(self.0.persist(path)?)
+    pub(crate) fn rename_to(mut self, path: &Path) -> io::Result<()> {
+        let Some(temporary) = self.path.as_ref() else { return Ok(()) };
+        fs::rename(temporary, path)?;
+        self.path = None;
+        Ok(())
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        if let Some(path) = &self.path {
+            // What failed is told already.
+            let _ = fs::remove_file(path);
+        }
     }
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use pando_client::Client;
 use pando_client::internal::{Node, uid_of};
-use pando_cluster_map::Feature;
 use pando_cluster_map::mirrors::{EndId, Mark, MarkKind, MirrorStatus, Role, millis_of};
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::{CreateSnapshot, SnapshotInfo};

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use pando_client::internal::Node;
-use pando_cluster_map::Feature;
 use pando_proto::snapshots::MAX_PAGE_ENTRIES;
 use pando_proto::{Errno, is_file_name};
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{try_join, try_join3};
-use pando_cluster_map::Feature;
 use pando_cluster_map::mirrors::{LOCK_NAME, Mark, MarkKind, MirrorId};
 
 use crate::end::{End, Snapshots};
@@ -91,10 +90,15 @@ impl Mirror {
     /// A round would be refused, or another mirror is running.
     pub async fn start(mut source: End, mut target: End, options: Options, on_wait: impl Fn(Duration)) -> Result<Self> {
         [source.interval, target.interval] = [options.interval; 2];
-        look_at(&source, &target).await?.plan(options.discard)?;
-        let lock = Lock::take(&target, LOCK_NAME, on_wait).await?;
+        let situation = look_at(&source, &target).await?;
+        situation.plan(options.discard)?;
+        let lock = Lock::take(&target, LOCK_NAME, on_wait).await;
+        // The lock is a snapshot. At a limit for these, a shorter time for the states has to free some all the same.
+        if lock.as_ref().is_err_and(MirrorError::lacks_space) {
+            remove_expired(&target, &situation.target, situation.id, None, options.keep).await?;
+        }
         let transfer = Transfer::new(Arc::clone(&options.counters), options.bytes_per_second);
-        Ok(Self { source, target, lock, options, transfer })
+        Ok(Self { source, target, lock: lock?, options, transfer })
     }
 
     /// Brings the next state to the target.

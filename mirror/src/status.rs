@@ -4,7 +4,6 @@ use std::path::Path;
 
 use pando_client::internal::Node;
 use pando_client::{Client, Errno, Ino, Result};
-use pando_cluster_map::Feature;
 use pando_cluster_map::mirrors::{Mark, MirrorStatus, Role};
 use pando_proto::mds::change_snapshot_request::Change;
 

@@ -16,7 +16,6 @@ use futures_util::future::{BoxFuture, join_all};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use pando_client::{Client, ClientBuilder};
-use pando_cluster_map::Feature;
 use pando_metrics::{Metrics, Scrape};
 use pando_proto::{Errno, Error, Reason};
 use pando_rpc::server::PublicPort;

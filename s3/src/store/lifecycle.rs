@@ -2,7 +2,6 @@
 
 use pando_client::Errno;
 use pando_client::internal::expiry;
-use pando_cluster_map::Feature;
 use pando_proto::mds::{AgeRule, AgeRules, Expiry, GetExpiryResponse, SetExpiryRequest};
 
 use super::Bucket;

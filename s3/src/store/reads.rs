@@ -151,7 +151,10 @@ impl Bucket {
 impl OpenRange {
     /// Fails if a mount has written to the file.
     async fn check_unchanged(&self) -> Result<()> {
-        let is_unchanged = self.file.metadata().await?.as_proto().tag() == self.opened.tag();
+        let now = *self.file.metadata().await?.as_proto();
+        // An open for writing gives a new tag too.
+        let facts = |it: &Attr| (it.digest, it.size, it.mtime, it.ctime);
+        let is_unchanged = now.tag() == self.opened.tag() || facts(&now) == facts(&self.opened);
         if is_unchanged { Ok(()) } else { Err(Error::changing()) }
     }
 }

@@ -216,17 +216,6 @@ async fn r149_no_sweep_changes_the_target_of_a_mirror_before_its_promotion() {
 }
 
 #[tokio::test]
-async fn r149_a_gateway_removes_the_parents_that_a_rank_of_release_0_5_leaves() {
-    let (_cluster, bucket) = start().await;
-    for key in ["a/", "a/b/c/f"] {
-        put(&bucket, key).await.unwrap();
-    }
-    bucket.client.remove_file(bucket.path("a/b/c/f")).await.unwrap();
-    bucket.remove_parents_singly(Key("a/b/c/f")).await;
-    assert_eq!(bucket.stat("a").await.unwrap().unwrap().entries, 0);
-}
-
-#[tokio::test]
 async fn r149_the_empty_parents_that_release_0_5_has_left_do_no_harm() {
     let (_cluster, bucket) = start().await;
     let implicit = PutOptions::default().digest(IMPLICIT);

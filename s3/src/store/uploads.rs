@@ -9,7 +9,6 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use pando_client::internal::{Node, uid_of};
 use pando_client::{Condition, Errno};
-use pando_cluster_map::Feature;
 use pando_proto::UPLOADS_PREFIX;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;

@@ -2,7 +2,6 @@
 
 use pando_client::internal::{Node, in_one_step, last_metadata, making_parents};
 use pando_client::{Condition, Digest, Errno, Metadata, PutOptions, SetTime, XattrMode};
-use pando_cluster_map::Feature;
 use pando_proto::mds::{Attr, FileKind, MovedFile};
 
 use super::{Bucket, Draft, IMPLICIT, Key, MAX_ATTEMPTS, Object, is_directory_object};

@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use pando_proto::mds::FileKind;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::{AUTOMATIC_INLINE_LIMIT, Ino, MAX_INLINE_BYTES};
@@ -69,7 +70,7 @@ impl Namespace {
         let Ok(reply) = &done.result else { return };
         let (attr, size_hint) = match (&reply.result, op) {
             (Some(Reply::WriteFile(reply)), _) => (reply.attr, 0),
-            (Some(Reply::PutFile(reply)), _) => (reply.attr, 0),
+            (Some(Reply::PutFile(reply)), _) => (reply.attr.filter(|attr| attr.kind() == FileKind::File), 0),
             (Some(Reply::ReadFile(reply)), _) => (reply.attr, 0),
             (Some(Reply::Open(reply)), Some(Op::Open(request))) => (reply.attr, request.size_hint),
             _ => return,
