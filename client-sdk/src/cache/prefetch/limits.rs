@@ -1,4 +1,4 @@
-//! The limits for records that are fetched before a call needs them (R69, R92).
+//! The limits for records that are fetched before a call needs them (R69, R92, R135).
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use pando_mds_core::leases::MAX_MORE_BODY_BYTES;
 use pando_proto::Ino;
 
 /// Each byte that a call uses earns credit for so many further ones.
-pub(in crate::cache) const HIT_FACTOR: usize = 2;
+const HIT_FACTOR: usize = 2;
 /// While the boost lasts, it adds so many. So a short walk reaches its full speed before it ends.
 const BOOST_FACTOR: usize = 6;
 /// Time after which the trial and the boost begin anew.
-pub(in crate::cache) const REFILL_TIME: Duration = Duration::from_secs(30);
+pub(super) const REFILL_TIME: Duration = Duration::from_secs(30);
 /// Bounds of the answers that one round of guesses expects, in bytes.
 const MIN_ROUND_BYTES: usize = MAX_MORE_BODY_BYTES;
 const MAX_ROUND_BYTES: usize = 8 << 20;
@@ -31,8 +31,9 @@ pub(in crate::cache) struct Credit {
 }
 
 impl Credit {
-    pub fn new(limit: usize) -> Self {
-        Self { limit, balance: 0, trial: 0, boost: 0, refills_at: Duration::ZERO }
+    /// Creates a credit of `balance` bytes. It has no trial and no boost until the first [`try_out`](Self::try_out).
+    pub fn new(balance: usize, limit: usize) -> Self {
+        Self { limit, balance: balance.cast_signed(), trial: 0, boost: 0, refills_at: Duration::ZERO }
     }
 
     pub fn limit(&self) -> usize {
@@ -45,6 +46,11 @@ impl Credit {
 
     pub fn add(&mut self, bytes: usize) {
         self.balance = self.balance.saturating_add_unsigned(bytes).min(self.limit.cast_signed());
+    }
+
+    /// Raises the credit to so many bytes, and forgives any debt.
+    pub fn refill(&mut self, bytes: usize) {
+        self.balance = self.balance.max(bytes.cast_signed());
     }
 
     /// Raises the credit to so many bytes, as far as the trial lasts.
@@ -180,7 +186,7 @@ mod tests {
 
     #[test]
     fn r69_guesses_that_never_hit_waste_only_the_trial_of_each_period() {
-        let mut credit = Credit::new(LIMIT);
+        let mut credit = Credit::new(0, LIMIT);
         let mut wasted = 0;
         for second in 0..60 {
             credit.try_out(1 << 20, Duration::from_secs(second));
@@ -192,7 +198,7 @@ mod tests {
 
     #[test]
     fn r69_hits_earn_more_than_they_have_cost_up_to_the_limit() {
-        let mut credit = Credit::new(LIMIT);
+        let mut credit = Credit::new(0, LIMIT);
         credit.count_hit(1000);
         assert_eq!(credit.available(), 2000);
         credit.count_hit(LIMIT);

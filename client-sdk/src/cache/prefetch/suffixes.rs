@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use lru::LruCache;
 
-use super::limits::{HIT_FACTOR, REFILL_TIME};
+use super::limits::{Credit, REFILL_TIME};
 
 const MAX_SUFFIXES: NonZeroUsize = NonZeroUsize::new(256).unwrap();
-/// A new suffix has one part in so many of the largest balance.
-const TRIAL_SHARE: isize = 8;
+/// A new suffix has one part in so many of the largest credit.
+const TRIAL_SHARE: usize = 8;
 
 /// The letters after the last dot of a name. All names that end in another way have the default suffix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -28,13 +28,13 @@ impl Suffix {
     }
 }
 
-/// See the [module](self).
+/// A credit for each suffix.
 pub(in crate::cache) struct Suffixes {
     /// The bytes that may be guessed of each suffix.
-    balances: LruCache<Suffix, isize>,
-    /// The largest balance, and the largest debt.
-    limit: isize,
-    /// The suffix of the last missed body. It needs no balance, so a program that begins to use it is noticed.
+    credits: LruCache<Suffix, Credit>,
+    /// The largest credit.
+    limit: usize,
+    /// The suffix of the last missed body. It needs no credit, so a program that begins to use it is noticed.
     last_missed: Suffix,
     /// The time from which each suffix gets a new trial.
     refills_at: Duration,
@@ -42,39 +42,33 @@ pub(in crate::cache) struct Suffixes {
 
 impl Suffixes {
     pub fn new(limit: usize) -> Self {
-        Self {
-            balances: LruCache::new(MAX_SUFFIXES),
-            limit: limit.cast_signed(),
-            last_missed: Suffix::default(),
-            refills_at: Duration::ZERO,
-        }
+        Self { credits: LruCache::new(MAX_SUFFIXES), limit, last_missed: Suffix::default(), refills_at: Duration::ZERO }
     }
 
     pub fn is_worth_a_guess(&self, suffix: Suffix) -> bool {
-        suffix == self.last_missed || self.balances.peek(&suffix).is_none_or(|balance| *balance > 0)
+        suffix == self.last_missed || self.credits.peek(&suffix).is_none_or(|credit| credit.available() > 0)
     }
 
     pub fn note_miss(&mut self, suffix: Suffix, now: Duration) {
         self.last_missed = suffix;
         if now >= self.refills_at {
             self.refills_at = now + REFILL_TIME;
-            for (_, balance) in &mut self.balances {
-                *balance = (self.limit / TRIAL_SHARE).max(*balance);
+            for (_, credit) in &mut self.credits {
+                credit.refill(self.limit / TRIAL_SHARE);
             }
         }
     }
 
     pub fn count_guess(&mut self, suffix: Suffix, cost: usize) {
-        self.add(suffix, -cost.cast_signed());
+        self.credit_of(suffix).spend(cost);
     }
 
     pub fn count_hit(&mut self, suffix: Suffix, cost: usize) {
-        self.add(suffix, (cost * HIT_FACTOR).cast_signed());
+        self.credit_of(suffix).count_hit(cost);
     }
 
-    fn add(&mut self, suffix: Suffix, bytes: isize) {
-        let balance = self.balances.get_or_insert_mut(suffix, || self.limit / TRIAL_SHARE);
-        *balance = (*balance + bytes).clamp(-self.limit, self.limit);
+    fn credit_of(&mut self, suffix: Suffix) -> &mut Credit {
+        self.credits.get_or_insert_mut(suffix, || Credit::new(self.limit / TRIAL_SHARE, self.limit))
     }
 }
 

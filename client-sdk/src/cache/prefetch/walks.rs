@@ -92,8 +92,8 @@ impl Walks {
     pub fn new(bytes: usize) -> Self {
         let limit = bytes.min(MAX_CREDIT_BYTES);
         Self {
-            names: Credit::new(limit / 4),
-            bodies: Credit::new(limit),
+            names: Credit::new(0, limit / 4),
+            bodies: Credit::new(0, limit),
             suffixes: Suffixes::new(limit),
             steps: VecDeque::new(),
             visits: LruCache::new(MAX_VISITS),
@@ -154,11 +154,6 @@ impl Walks {
         let (cost, _) = self.unread_bodies.pop(&ino)?;
         self.unread_cost -= cost;
         Some(cost)
-    }
-
-    /// Returns true if a body was guessed a short time ago, and no call has read it.
-    pub fn is_unread(&self, ino: Ino) -> bool {
-        self.unread_bodies.contains(&ino)
     }
 
     /// Returns true if the cache may guess bodies in directories that the program has not reached. The program chooses

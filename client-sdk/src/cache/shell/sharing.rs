@@ -1,6 +1,5 @@
 //! Calls of a cache that lead to kept contents: `.snapshots` (R107), and the objects of another file (R109).
 
-use pando_cluster_map::Feature;
 use pando_proto::Errno;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;

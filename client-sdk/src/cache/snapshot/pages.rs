@@ -12,14 +12,14 @@ use lru::LruCache;
 use pando_proto::mds::{DataHome, DirEntry, EntryDetails, FileKind, ReaddirResponse, Xattr};
 use tokio::time::Instant;
 
+use crate::cache::prefetch::limits::Credit;
+
 /// The most entries of a page, and the most bytes of their bodies. One answer of a rank has room for these.
 const PAGE_ENTRIES: usize = 128;
 const PAGE_BODY_BYTES: u64 = 768 << 10;
 /// The memory of an entry without its name and its body, and that of an empty page.
 const ENTRY_BYTES: usize = size_of::<DirEntry>() + 64;
 const PAGE_BYTES: usize = 512;
-/// A used entry earns so many times its bytes.
-const CREDIT_FACTOR: usize = 2;
 /// Listings bring no bodies after so many bytes of them without any read.
 const MAX_UNREAD_BYTES: u64 = 1 << 20;
 /// The directories that are listed ahead of a walk, among the entries of one directory.
@@ -87,7 +87,7 @@ pub(super) struct Pages {
     order: BTreeSet<Key>,
     pub bytes: usize,
     budget: usize,
-    credit: isize,
+    credit: Credit,
     /// The bytes of the bodies that listings have had since the last read of a body.
     unread_bytes: u64,
     missed_dirs: LruCache<Arc<SeenDir>, ()>,
@@ -102,7 +102,7 @@ impl Pages {
             order: BTreeSet::new(),
             bytes: 0,
             budget,
-            credit: budget.cast_signed(),
+            credit: Credit::new(budget, budget),
             unread_bytes: MAX_UNREAD_BYTES,
             missed_dirs: LruCache::new(MISSED_DIRS),
             walked_dirs: 0,
@@ -129,7 +129,7 @@ impl Pages {
     /// Notes that no page has a name. Returns the name after which the caller should list the directory.
     pub fn note_miss(&mut self, dir: &Arc<SeenDir>, name: &[u8]) -> Option<Bytes> {
         // Misses earn a little, so that guesses begin again when the program changes its ways.
-        self.earn(ENTRY_BYTES);
+        self.credit.add(ENTRY_BYTES);
         // A path to one file passes each directory once.
         if self.missed_dirs.put(Arc::clone(dir), ()).is_none() || !self.has_credit() {
             return None;
@@ -146,13 +146,13 @@ impl Pages {
 
     /// Notes that an entry does not suffice for a read. Returns true if the caller should fetch its page again.
     pub fn note_incomplete(&mut self) -> bool {
-        self.earn(ENTRY_BYTES);
+        self.credit.add(ENTRY_BYTES);
         self.has_credit()
     }
 
     /// Notes that so many entries have answered a lookup or a listing.
     pub fn note_use(&mut self, entries: usize) {
-        self.earn(CREDIT_FACTOR * ENTRY_BYTES * entries);
+        self.credit.count_hit(ENTRY_BYTES * entries);
     }
 
     /// Notes that a program begins to list a directory. Returns true if it walks through a tree.
@@ -177,18 +177,14 @@ impl Pages {
 
     /// Notes that a program reads the file of an entry.
     pub fn note_read(&mut self, entry: &DirEntry) {
-        self.earn(CREDIT_FACTOR * bytes_of(entry));
+        self.credit.count_hit(bytes_of(entry));
         if body_bytes(entry) > 0 {
             self.unread_bytes = 0;
         }
     }
 
-    fn earn(&mut self, bytes: usize) {
-        self.credit = self.credit.saturating_add_unsigned(bytes).min(self.budget.cast_signed());
-    }
-
     fn has_credit(&self) -> bool {
-        self.credit > 0
+        self.credit.available() > 0
     }
 
     /// Returns true if the next listing should bring bodies, because programs read what they list.
@@ -200,7 +196,7 @@ impl Pages {
     pub fn add(&mut self, dir: &Arc<SeenDir>, after: &[u8], answer: &ReaddirResponse, is_guess: bool) {
         let bodies: usize = answer.entries.iter().filter_map(|entry| entry.body.as_ref()).map(Bytes::len).sum();
         let names = if is_guess { answer.entries.len() * ENTRY_BYTES } else { 0 };
-        self.credit = self.credit.saturating_sub_unsigned(bodies + names);
+        self.credit.spend(bodies + names);
         self.unread_bytes = self.unread_bytes.saturating_add(bodies as u64);
 
         let mut after = Bytes::copy_from_slice(after);

@@ -3,7 +3,6 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use pando_cluster_map::Feature;
 use pando_crash_records::{Stored, kinds};
 use pando_mds_core::api::BatchId;
 use pando_mds_core::object_history::sparse_objects;

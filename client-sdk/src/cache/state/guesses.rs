@@ -51,8 +51,6 @@ const FIRST_TRIAL_BYTES: usize = 256 << 10;
 const MISSES_OF_A_SCAN: u32 = 3;
 /// A directory with so few entries gets that trial at its first miss.
 const TINY_ENTRIES: u64 = 16;
-/// A missed body earns this part of its cost. So a program that begins to read in order is noticed without a trial.
-const MISS_DIVISOR: usize = 4;
 /// A directory counts as popular when calls have missed so many bodies, and one in so many of its entries.
 const POPULAR_MISSES: u64 = 6;
 const POPULAR_DIVISOR: u64 = 25;
@@ -140,9 +138,7 @@ impl CacheState {
         let before = self.walks.note_missed_child(parent, missed, now);
         let visit = self.walks.visit_of(parent, now);
         // A program that only looks names up, such as `git status`, lists nothing that would show its walk.
-        let is_descent = self.is_descended_into(parent, now)
-            || self.leases.get(parent).is_some_and(|lease| lease.usage.is_guessed)
-            || REPOSITORY_NAMES.contains(&&name[..]);
+        let is_descent = self.is_descended_into(parent, now) || REPOSITORY_NAMES.contains(&&name[..]);
         if !is_descent && !visit.has_missed_several {
             return;
         }
@@ -250,7 +246,6 @@ impl CacheState {
             _ => FIRST_TRIAL_BYTES << (2 * (in_a_row - 2).min(3)),
         };
         self.walks.bodies.try_out(trial, now);
-        self.walks.bodies.add(cost_of_body(inode.size as usize) / MISS_DIVISOR);
 
         let is_listed = self.walks.visit_of(dir, now).is_listed;
         // A program that misses one file of a listing after the other will read them all.
@@ -290,12 +285,9 @@ impl CacheState {
         let Some(stream) = self.streams.get(&subtree) else { return (files, bytes) };
         // A rank sends only the bodies of one shard together.
         let mut shard = (after != dir).then(|| after.shard());
-        let is_ahead = !self.is_being_read(dir);
         for (ino, size) in self.copy.missing_bodies(dir, after) {
-            // The copy has evicted this body before its use, and would do so again.
-            let is_too_early = is_ahead && self.walks.is_unread(ino);
             let suffix = self.suffix_of(ino);
-            let is_unwanted = is_too_early || !self.walks.suffixes.is_worth_a_guess(suffix);
+            let is_unwanted = !self.walks.suffixes.is_worth_a_guess(suffix);
             if is_unwanted || stream.awaits_body(ino) || *shard.get_or_insert(ino.shard()) != ino.shard() {
                 continue;
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
 use pando_proto::mds::lease_event::Event;
 use pando_proto::mds::lease_request::Request;
 use pando_proto::mds::{Acquire, Attach, Grant, Hello, LogDurable};
