@@ -431,6 +431,11 @@ impl Rig {
                         cold.install(token, read_store(&store, 1000, fetch)).unwrap();
                     }
                 }
+                // A put checks the attributes of a copy after it has chosen the number of the inode.
+                Outcome::NeedInos(shard) => {
+                    let unused = self.next_number.get(&shard).copied().unwrap_or(2);
+                    cold.add_inos(Ino::new(shard, unused).unwrap(), 100);
+                }
                 Outcome::Done(done) => break done.result.map(|result| result.result.unwrap()),
                 other => panic!("I2: {operation:?} was answered {hot:?}, from what is durable it is {other:?}"),
             }

@@ -1,5 +1,5 @@
 #!/bin/bash -e
-pando setting set acl on; start_mount m
+pando setting set acl on; start_mount m; mkdir src
 mkdir -p original/dir; echo small >original/small; head -c 300K /dev/urandom >original/dir/large; : >original/empty
 ln -s small original/symlink; chown -hR 7:8 original; chmod 4750 original/small original/dir/large; chmod 2555 original/dir
 setfacl -m u:77:r original/small original/dir/large; touch -h -d 1985-10-26 original/{small,empty,symlink,dir/large}
@@ -23,5 +23,7 @@ cp -a original m/ways/kept/removed; describe m/ways/kept/removed >before; sync m
 pando rm -r /ways/kept/removed; pando trash restore /ways/kept/removed
 describe m/ways/kept/removed | diff before -
 
+# Outside of jobs, a promoted base shows hard links as separate files.
+rm original/dir/link
 pando run /ways/base --at src --promote -- bash -ec "setfacl -k .; cp -a $PWD/original tree"
 is_equal m/ways/base/tree
