@@ -194,7 +194,7 @@ fn report(size: u64) -> LogEntry {
             size,
             written,
             ranges: vec![size - written, size],
-            raises_version: false,
+            raises_version: true,
         }),
     )
 }
