@@ -138,14 +138,13 @@ impl ClusterService for Cluster {
         let identity = Principal::of(&request).map_or("", Principal::session_identity).to_owned();
         let recipient = Recipient::of(&request);
         let request = request.into_inner();
-        let feature_level = request.version.unwrap_or_default().feature_level;
+        let feature_level = request.version.as_ref().map_or(0, |version| version.feature_level);
         if request.version.is_none() && request.wants_reduced_map {
             // To announce its handles, a client of 0.6 repeats its registration without the version.
             let map = self.0.read().await.map_err(|error| self.0.to_status(error))?;
             if !map.sessions.values().any(|session| session.nonce == request.nonce) {
-                return Err(
-                    Error::new(Reason::StaleSession, "this session was closed or evicted: connect again").into()
-                );
+                let text = "this session was closed or evicted: connect again";
+                return Err(Error::new(Reason::StaleSession, text).into());
             }
         } else {
             check_level(OLDEST_LEVEL, "client", feature_level)?;
