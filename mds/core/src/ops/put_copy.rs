@@ -76,7 +76,7 @@ fn with_first_allowed(
 ) -> OpResult<Inode> {
     for choice in choices {
         match with_attributes(view, who, created.clone(), choice) {
-            Err(Interrupt::Error(error)) if error.errno == Errno::EPERM => {}
+            Err(Interrupt::Posix(Errno::EPERM)) => {}
             outcome => return outcome,
         }
     }
