@@ -16,7 +16,8 @@ setfattr -n security.capability -v 0x0100000200200000000000000000000000000000 or
 for number in {10..80}; do setfattr -n "user.$number" original/empty; done
 cp -a original m/ways/kept/tree; setfacl -Rk m/ways/kept/tree; setfacl -b m/ways/kept/tree/{.,dir,empty,fifo,device,linked}
 sync m; is_equal m/ways/kept/tree
-pando mirror run /ways/kept/tree "pando://$PANDO_MONS/ways/mirror"; is_equal m/ways/mirror
+pando mirror run /ways/kept/tree "pando://$PANDO_MONS/ways/mirror" ${PANDO_CREDENTIAL:+--to-credential "$PANDO_CREDENTIAL"}
+is_equal m/ways/mirror
 [ "$(stat -c %t:%T m/ways/mirror/device)" = 1:3 ]
 
 cp -a original m/ways/kept/removed; describe m/ways/kept/removed >before; sync m
