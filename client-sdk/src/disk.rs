@@ -4,7 +4,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_cluster_map::Feature;
 use pando_disk_cache::{Content, ContentStore};
 use pando_mon_client::MapWatch;
 use pando_proto::mds::ContentId;

@@ -11,7 +11,6 @@ use std::time::Duration;
 use crate::mount::{Audience, JobDiskCache, JobMount, JobSource, LoadedJob, Owner, PrefetchChoice, Stored};
 use pando_client::internal::uid_of;
 use pando_client::{Client, CloneEnd};
-use pando_cluster_map::Feature;
 use pando_fuse::MountOptions;
 use pando_launcher::namespaces::Users;
 use rustix::process::{getegid, geteuid};

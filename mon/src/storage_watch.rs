@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Command, DaemonState, Feature, Osd, PoolKind, add_scrub_report, placement};
+use pando_cluster_map::{ClusterMap, Command, DaemonState, Osd, PoolKind, add_scrub_report, placement};
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::mon::{DemoteMemberRequest, PoolOutlook, ScrubReport};
 use pando_proto::{OsdId, PgId};

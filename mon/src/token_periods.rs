@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_cluster_map::{BeginTokenPeriod, ClusterMap, Command, Feature, settings};
+use pando_cluster_map::{BeginTokenPeriod, ClusterMap, Command, settings};
 use pando_proto::Epoch;
 
 /// Measures the length of the current period. A period that is too long only delays the deletion of tombstones.

@@ -6,7 +6,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use pando_client::Cache;
-use pando_cluster_map::Feature;
 use pando_disk_cache::{ContentStore as _, DiskCache};
 use pando_metrics::Scrape;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
 use pando_mon_client::{Daemon, MonClient, OsdReport};
 use pando_proto::mon::{ActivityReport, RegisterOsdRequest};
 use pando_proto::{Error, OsdId, Reason};

@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Feature, Osd, settings};
+use pando_cluster_map::{ClusterMap, Osd, settings};
 use pando_mon_client::MonClient;
-use pando_proto::mon::Holds;
 use pando_proto::{Epoch, Error, OsdId, Reason};
 use pando_rpc::Net;
 use tokio::time::{Instant, sleep, timeout};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use pando_cluster_map::{ClusterMap, Feature, MAX_LISTED_DAMAGE, add_scrub_report, scrub_rate, settings};
+use pando_cluster_map::{ClusterMap, MAX_LISTED_DAMAGE, add_scrub_report, scrub_rate, settings};
 use pando_osd_core::{Cursor, ObjectKey, PageQuery, PageRange, ScrubOutcome, keys};
 use pando_proto::mon::{Damage, DamageCause, ScrubRecord, ScrubReport};
 use pando_proto::osd::ScrubCheckpoint;

@@ -9,7 +9,6 @@ mod list;
 use std::path::Path;
 
 use pando_client::{Client, CloneLifetime, CloneOptions};
-use pando_cluster_map::Feature;
 
 use crate::args::CloneArgs;
 use crate::failure::Failure;

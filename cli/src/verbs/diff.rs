@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use pando_client::{Client, DifferenceKind, Errno, FileKind};
-use pando_cluster_map::Feature;
 use pando_proto::snapshots::{DIRECTORY, check_name, number_in};
 
 use crate::args::DiffArgs;

@@ -10,7 +10,6 @@ mod repair;
 use std::io::IsTerminal as _;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use pando_cluster_map::Feature;
 use pando_fsck::{Cause, Finding, Loss, Place, Pools, Problem, Progress, Report};
 use pando_mon_client::MapWatch;
 use pando_proto::Errno;
@@ -76,10 +75,7 @@ async fn check_and_repair(
     let newest = map.current();
     // R125: without a further step, each file with lost parts has its mark.
     let is_repaired = report.plan.steps.is_empty() && report.undecided == 0;
-    if (is_clean || is_repaired)
-        && !args.allow_holes
-        && newest.has_unchecked_loss()
-    {
+    if (is_clean || is_repaired) && !args.allow_holes && newest.has_unchecked_loss() {
         let event = if is_clean { CheckEvent::Clean } else { CheckEvent::Marked };
         session.admin()?.report_check(report.loss_number, event).await?;
     }

@@ -1,7 +1,7 @@
 //! `pando health`. JSON: `is_healthy`, `verdict` (one sentence), `problems` and `notes` (lists of sentences).
 
 use pando_proto::Reason;
-use pando_proto::mon::{GetStatusResponse, Health};
+use pando_proto::mon::Health;
 use serde_json::json;
 
 use crate::failure::Failure;

@@ -13,7 +13,6 @@ use crate::args::{RankArgs, RankCommand};
 use crate::failure::Failure;
 use crate::output;
 use crate::session::Session;
-use crate::verbs::subtree;
 
 pub async fn run(session: &Session, command: RankCommand) -> Result<(), Failure> {
     let (rank, epoch) = match command {

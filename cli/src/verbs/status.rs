@@ -21,7 +21,7 @@ use serde_json::json;
 use crate::failure::Failure;
 use crate::output::{self, bytes_text};
 use crate::session::Session;
-use crate::verbs::{health, scrub};
+use crate::verbs::scrub;
 
 /// The expiry rules that the text names.
 const MAX_SHOWN_RULES: usize = 5;

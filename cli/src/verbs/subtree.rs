@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use pando_cluster_map::settings;
 use pando_mon_client::AdminClient;
-use pando_proto::{Epoch, Error, Rank, Reason, SubtreeId, mon};
+use pando_proto::{Epoch, Rank, SubtreeId, mon};
 use serde_json::{Map, Value, json};
 
 use crate::args::{SubtreeArgs, SubtreeCommand};

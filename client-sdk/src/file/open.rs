@@ -3,7 +3,6 @@
 use std::ffi::OsStr;
 use std::path::Path;
 
-use pando_cluster_map::Feature;
 use pando_crash_records::kinds::Handle;
 use pando_proto::mds::{OpenFlag, OpenRequest, ReclaimedHandle, operation::Op, operation_result::Result as Answer};
 use pando_proto::{Errno, Reason, SubtreeId};

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use pando_cluster_map::ClusterMap;
 use pando_cluster_map::expiry::{obstacle, rule_over, spared_below};
-use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::expiry::{self, Found, Pass};
 pub use pando_mds_core::expiry::{Candidate, Cause, Kept};
 use pando_proto::mds::{Expiry, GetExpiryRequest, GetExpiryResponse, SetExpiryRequest};
@@ -59,7 +59,7 @@ pub struct Preview {
 /// Errors: EINVAL for a rule beyond the limits.
 pub fn planned(client: &Client, state: &GetExpiryResponse, change: SetExpiryRequest) -> Result<Option<Expiry>> {
     let request = SetExpiryRequest { caller: client.caller(), ..change };
-    Ok(expiry::new_rule(&client.map(), state.expiry.as_deref(), &request, String::new())?)
+    Ok(expiry::new_rule(state.expiry.as_deref(), &request, String::new())?)
 }
 
 /// Returns what happens at once if a directory in this state has this rule, or loses its own.
@@ -108,7 +108,7 @@ async fn files_handed_over(
 
 /// Makes the listings of the cluster's job, as the user of the rule.
 async fn run_pass(client: &Client, rule: &Expiry, top: (SubtreeId, Ino), spared: &[u64], now: i64) -> Result<Preview> {
-    let mut pass = Pass::new(&client.map(), Arc::new(rule.clone()), top, spared, now).into_dry_run();
+    let mut pass = Pass::new(&client.map(), Arc::new(rule.clone()), top, spared, now);
     let mut files = Vec::new();
     let mut add = |found: Found| files.extend(found.into_iter().filter_map(|(file, cause)| Some((file, cause?))));
     let list = |(subtree, op)| async move {

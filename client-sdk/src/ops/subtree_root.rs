@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use pando_cluster_map::{ClusterMap, Feature, RankInfo};
+use pando_cluster_map::{ClusterMap, RankInfo};
 use pando_mon_client::MonClient;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{AwaitMapRequest, SplitRequest, Target};

@@ -5,7 +5,6 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use pando_cluster_map::Feature;
 use pando_proto::mds::{self, GetUsageRequest, GetUsageResponse};
 use pando_proto::mon::SetQuotaRequest;
 use pando_proto::{Errno, SubtreeId};

@@ -159,7 +159,7 @@ impl Session {
 
     /// Returns the disk cache, if the session may use one now.
     pub fn disk(&self) -> Option<&crate::disk::SessionDisk> {
-        self.disk.as_ref().filter(|_| !self.shutdown.is_stopping())
+        if self.shutdown.is_stopping() { None } else { self.disk.as_ref() }
     }
 
     /// Runs one operation. Returns when its outcome is known or `limit` has passed.

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use futures_util::StreamExt as _;
-use pando_cluster_map::Feature;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::{
     CloneTreeRequest, CreateSnapshot, DraftKind, RenameMode, RenameRequest, Target, UnshareRequest,

@@ -5,7 +5,6 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use pando_cluster_map::Feature;
 use pando_proto::Errno;
 use pando_proto::mds::change_clone_request::Change;
 use pando_proto::mds::{self, ChangeCloneRequest, ListClonesRequest};

@@ -5,7 +5,6 @@
 
 use std::path::{Path, PathBuf};
 
-use pando_cluster_map::Feature;
 use pando_mds_core::snapshots::{harms_of, taker_of};
 use pando_proto::acl::ACCESS_XATTR;
 use pando_proto::mds::{CloneHarm, GetXattrRequest, InodeRecord, Taker, Xattr};

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use pando_cluster_map::Feature;
 use pando_proto::mds::ChangeSnapshotRequest;
 use pando_proto::mds::change_snapshot_request::Change;
 

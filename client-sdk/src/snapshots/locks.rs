@@ -3,7 +3,6 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use pando_cluster_map::Feature;
 use pando_proto::mon::{LockSnapshotsRequest, Snapshot};
 use pando_proto::{Epoch, Errno};
 

@@ -33,7 +33,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use pando_cluster_map::Feature;
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::{self, ChangeSnapshotRequest, CreateSnapshot, ListSnapshotsRequest};
 use pando_proto::snapshots::{DIRECTORY, JOB_PREFIX, name_of};

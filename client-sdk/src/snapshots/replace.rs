@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pando_cluster_map::Feature;
 use pando_mds_core::snapshots::{first_to_merge, max_generations};
 use pando_proto::mds::{
     CloneHarm, CloneTreeRequest, CloneTreeResponse, CreateSnapshot, DraftKind, ReplaceTree, Target,

@@ -6,7 +6,7 @@ use pando_proto::SubtreeId;
 use pando_proto::mon::ScheduleState;
 use pando_proto::rights::Right;
 
-use crate::{ClusterMap, Feature};
+use crate::ClusterMap;
 
 /// A snapshot may be late for this time. A cut can wait 15 s for a silent mount.
 const MAX_DELAY: Duration = Duration::from_secs(30);

@@ -6,7 +6,6 @@
 
 use pando_proto::{Epoch, mon};
 
-use crate::features::Feature;
 use crate::map::ClusterMap;
 
 /// The moment at which a period began.

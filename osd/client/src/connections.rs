@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
 use pando_mon_client::ClusterStamp;
 use pando_proto::osd::object_service_client::ObjectServiceClient;
 use pando_proto::osd::record_service_client::RecordServiceClient;

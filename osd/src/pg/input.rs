@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_cluster_map::{ClusterMap, Feature, Pg};
+use pando_cluster_map::{ClusterMap, Pg};
 use pando_osd_core::{Configuration, Message, ObjectHeader, ObjectKey, PageQuery, Request, ScrubOutcome, Sessions};
 use pando_proto::osd::{
     CommitResponse, GetResponse, ListResponse, RaiseFenceResponse, ReadResponse, RecordReply, ScanResponse,

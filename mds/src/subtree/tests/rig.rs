@@ -24,7 +24,6 @@ use crate::background::JobBoard;
 use crate::ownership::Ownership;
 use crate::session::SessionSubscriptions;
 use crate::subtree::actor::map_view::MapView;
-use crate::subtree::files::reclaims::Reclaims;
 
 pub const OWN: Ownership = Ownership { subtree: ROOT_SUBTREE, epoch: Epoch(3), root: Ino::ROOT };
 pub const RANK: Rank = Rank(1);
@@ -47,10 +46,6 @@ pub fn own_in(map: &mut ClusterMap) -> &mut Subtree {
 pub fn view(map: ClusterMap) -> MapView {
     let map = Arc::new(map);
     MapView::new(OWN, RANK, 0, Arc::clone(&map), MapWatch::fixed(map).0)
-}
-
-pub fn reclaims(awaited: &[ClientId]) -> Reclaims {
-    Reclaims::new(awaited.iter().copied(), Rc::new(SessionSubscriptions::new(Default::default(), OWN.subtree)))
 }
 
 pub fn board() -> JobBoard {

@@ -9,7 +9,6 @@ use pando_proto::ids::hex_id;
 use pando_proto::{OsdId, Rank, SubtreeId, mon, shown};
 
 use super::clients;
-use super::health::names;
 use super::status::{ClusterState, is_full};
 use crate::input::Status;
 use crate::mon::Mon;
@@ -36,9 +35,7 @@ pub(super) fn summarize(
         at_millis: leader.wall_millis(),
         cluster_id: hex_id(&map.cluster_id),
         leader: status.leader_id,
-        advice: floods
-            .chain(warnings.map(|warning| shown(warning.as_bytes())))
-            .collect(),
+        advice: floods.chain(warnings.map(|warning| shown(warning.as_bytes()))).collect(),
         health: Some(health),
         traffic: observer.recent.traffic(),
         ranks,

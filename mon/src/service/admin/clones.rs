@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Feature};
+use pando_cluster_map::ClusterMap;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
 use pando_proto::mds::{CloneInfo, ListClonesRequest, Target};

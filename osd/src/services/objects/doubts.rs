@@ -5,7 +5,7 @@ use std::time::Duration;
 use pando_proto::access::Principal;
 use pando_proto::generation::count_of;
 use pando_proto::osd::{ObjectId, ReadRequest, StatRequest, WriteRequest};
-use pando_proto::{Error, Ino, PgId, PoolId, Reason};
+use pando_proto::{Error, Ino, PoolId, Reason};
 use tokio::time::Instant;
 
 use super::Objects;
