@@ -5,7 +5,7 @@
 //! out. The state is in memory alone: another owner of the job begins with a pass.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,17 +40,13 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// The name of the remover in a trash.
 const PROGRAM: &[u8] = b"expiry";
 
-/// The slots for the passes of all rules. Each running pass holds a copy of the token.
+/// The slots for the passes of all rules. Each running pass holds a weak reference, so its slot is free when it is dropped.
 #[derive(Clone, Debug, Default)]
-pub struct Slots(Rc<Token>);
-
-#[derive(Debug, Default)]
-struct Token(Rc<()>);
+pub struct Slots(Rc<()>);
 
 impl Slots {
-    fn take(&self) -> Option<Token> {
-        let Token(shared) = &*self.0;
-        (Rc::strong_count(shared) <= PARALLEL_PASSES).then(|| Token(Rc::clone(shared)))
+    fn take(&self) -> Option<Weak<()>> {
+        (Rc::weak_count(&self.0) < PARALLEL_PASSES).then(|| Rc::downgrade(&self.0))
     }
 }
 
@@ -101,7 +97,7 @@ pub struct Expirer {
     rule: Arc<Expiry>,
     since: Epoch,
     slots: Slots,
-    slot: Option<Token>,
+    slot: Option<Weak<()>>,
     sent: Sent,
     listed: Listed,
     /// The totals at the last look. They include much that the rule cannot remove.

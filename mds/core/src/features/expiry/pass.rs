@@ -48,15 +48,6 @@ impl Pass {
         Self { began_at: now, walk, tally, cut: None, linked: Vec::new() }
     }
 
-    /// Counts the files that have just arrived too, as the job does one pass later.
-    #[must_use]
-    pub fn into_dry_run(mut self) -> Self {
-        if let Some((tally, _)) = &mut self.tally {
-            tally.assumes_no_change = true;
-        }
-        self
-    }
-
     /// Returns the next listings. If there are none, the caller [settles](Self::settle) the pass, and asks once more.
     pub fn next_round(&self) -> Round {
         self.walk.next_round()

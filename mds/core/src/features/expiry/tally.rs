@@ -33,9 +33,11 @@ pub(super) enum Surplus {
 
 /// A histogram of the newest bytes. Its bins have equal weights instead of equal times, so it also divides a million files
 /// that have arrived at one moment. A file below that weight is an edge with the matching chance, which its path decides.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Histogram {
     max_bytes: u64,
+    /// The exact sum of all files, also of those that did not fit.
+    total_bytes: u64,
     bins: BTreeMap<Seniority, u64>,
     bytes: u64,
     /// The newest edge that did not fit.
@@ -44,6 +46,7 @@ struct Histogram {
 
 impl Histogram {
     fn add(&mut self, file: &Candidate, bytes: u64) {
+        self.total_bytes = self.total_bytes.saturating_add(bytes);
         let weight = self.max_bytes.div_ceil(BINS);
         if xxh3_64(&file.path) % weight >= bytes || Some(file.seniority()) <= self.cut {
             return;
@@ -68,14 +71,12 @@ pub(super) struct Tally {
     max_bytes: u64,
     /// The times of the files that may have arrived during the walk. Later ones are from a wrong clock.
     recent: Range<i64>,
-    /// The recent files count like the others.
-    pub assumes_no_change: bool,
     /// All files, unless they are too many.
     files: Option<Vec<Candidate>>,
-    earlier_bytes: u64,
-    recent_bytes: u64,
     growing_bytes: u64,
-    histogram: Histogram,
+    /// The files that do not grow, with and without the recent ones.
+    all: Histogram,
+    earlier: Histogram,
 }
 
 impl Tally {
@@ -86,12 +87,10 @@ impl Tally {
         Self {
             max_bytes,
             recent: now.saturating_sub(MAX_LAG_NANOS)..now.saturating_add(MAX_STEP_NANOS),
-            assumes_no_change: false,
             files: Some(Vec::new()),
-            earlier_bytes: 0,
-            recent_bytes: 0,
             growing_bytes: 0,
-            histogram: Histogram { max_bytes, bins: BTreeMap::new(), bytes: 0, cut: None },
+            all: Histogram { max_bytes, ..Histogram::default() },
+            earlier: Histogram { max_bytes, ..Histogram::default() },
         }
     }
 
@@ -103,11 +102,9 @@ impl Tally {
             self.growing_bytes = self.growing_bytes.saturating_add(bytes);
             return;
         }
-        if self.recent.contains(&file.arrived_at) && !self.assumes_no_change {
-            self.recent_bytes = self.recent_bytes.saturating_add(bytes);
-        } else {
-            self.earlier_bytes = self.earlier_bytes.saturating_add(bytes);
-            self.histogram.add(&file, bytes);
+        self.all.add(&file, bytes);
+        if !self.recent.contains(&file.arrived_at) {
+            self.earlier.add(&file, bytes);
         }
         self.files.take_if(|files| files.len() == MAX_LISTED_FILES);
         if let Some(files) = &mut self.files {
@@ -117,20 +114,21 @@ impl Tally {
 
     /// Returns true if the files exceed the limit, together with the recent ones.
     pub fn may_exceed(&self) -> bool {
-        self.earlier_bytes.saturating_add(self.recent_bytes) > self.max_bytes
+        self.all.total_bytes > self.max_bytes
     }
 
     /// Returns true if the files that do not count yet may bring the others above the limit, without any further change.
     pub fn needs_another_pass(&self) -> bool {
-        let later_bytes = self.recent_bytes.saturating_add(self.growing_bytes);
-        later_bytes > 0 && self.earlier_bytes.saturating_add(later_bytes) > self.max_bytes
+        let bytes = self.all.total_bytes.saturating_add(self.growing_bytes);
+        bytes > self.earlier.total_bytes && bytes > self.max_bytes
     }
 
     /// Ends the tally. `is_unchanged`: the tree has not changed during the walk.
     pub fn surplus(self, is_unchanged: bool) -> Surplus {
         let Some(mut files) = self.files else {
-            return match self.histogram.cut {
-                Some(cut) if self.earlier_bytes > self.max_bytes => Surplus::UpTo(cut),
+            let counted = if is_unchanged { self.all } else { self.earlier };
+            return match counted.cut {
+                Some(cut) if counted.total_bytes > self.max_bytes => Surplus::UpTo(cut),
                 _ => Surplus::Files(Vec::new()),
             };
         };
@@ -181,11 +179,11 @@ mod tests {
     }
 
     #[test]
-    fn r164_the_dry_run_of_a_large_tree_counts_the_files_that_have_just_arrived() {
-        for assumes_no_change in [false, true] {
-            let mut tally = Tally { assumes_no_change, ..Tally::new(15_000, NOW) };
+    fn r164_a_large_tree_counts_the_files_that_have_just_arrived_if_unchanged() {
+        for is_unchanged in [false, true] {
+            let mut tally = Tally::new(15_000, NOW);
             (0..20_000).for_each(|ino| tally.add(file(ino, NOW, 1)));
-            assert_eq!(matches!(tally.surplus(true), Surplus::UpTo(_)), assumes_no_change);
+            assert_eq!(matches!(tally.surplus(is_unchanged), Surplus::UpTo(_)), is_unchanged);
         }
     }
 
@@ -207,7 +205,7 @@ mod tests {
                 let mut tally = Tally::new(max_bytes, NOW);
                 for file in files.clone() {
                     tally.add(file);
-                    assert!(tally.histogram.bins.len() as u64 <= BINS);
+                    assert!(tally.all.bins.len().max(tally.earlier.bins.len()) as u64 <= BINS);
                 }
                 let Surplus::UpTo(cut) = tally.surplus(true) else { panic!("nothing goes") };
                 let kept: u64 = files.filter(|file| file.seniority() > cut).map(|file| file.size).sum();

@@ -123,8 +123,7 @@ impl Forest {
     fn dry_run(&mut self, top: SubtreeId) -> Vec<String> {
         let map = Arc::clone(&self.cluster);
         let spared = Vec::from_iter(spared_below(&map, top).into_iter().map(|id| id.0));
-        let mut pass = Pass::new(&map, self.rule_of(top).unwrap(), (top, map.subtrees[&top].root), &spared, self.now)
-            .into_dry_run();
+        let mut pass = Pass::new(&map, self.rule_of(top).unwrap(), (top, map.subtrees[&top].root), &spared, self.now);
         let mut found = Vec::new();
         loop {
             if pass.next_round().is_empty() {
