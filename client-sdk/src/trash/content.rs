@@ -58,10 +58,12 @@ pub(super) async fn read_dir_xattrs(dir: &Place) -> Result<Vec<Xattr>> {
     Ok(read_contents(&place, &[&**entry]).await?.into_iter().flat_map(|content| content.xattrs).collect())
 }
 
-/// A file in the trash whose data are in objects.
+/// A file in the trash whose data are in objects, as the source of a copy.
 struct SavedFile<'a> {
     place: &'a Place,
     entry: &'a Entry,
+    attr: Attr,
+    placement: Placement,
 }
 
 impl PlacementSource for SavedFile<'_> {
@@ -72,21 +74,14 @@ impl PlacementSource for SavedFile<'_> {
     }
 }
 
-/// The objects of a [`SavedFile`], as the source of a copy.
-struct SavedData<'a> {
-    file: &'a SavedFile<'a>,
-    attr: Attr,
-    placement: Placement,
-}
-
-impl SavedData<'_> {
+impl SavedFile<'_> {
     fn objects(&self) -> FileObjects<'_> {
-        FileObjects::new(self.file.place.dir.client().session(), self.file.entry.key.ino, self.placement, self.file)
+        FileObjects::new(self.place.dir.client().session(), self.entry.key.ino, self.placement, self)
     }
 
     /// Gives a call to the OSDs its deadline. If the call fails because the file has ended, the error says that.
     async fn call<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
-        let deadline = self.file.place.dir.client().deadline();
+        let deadline = self.place.dir.client().deadline();
         let outcome = tokio::time::timeout(deadline, call).await;
         match outcome.unwrap_or_else(|_| Err(Error::timeout(deadline, false, None))) {
             Err(error) => self.check_whole(false).await.and(Err(error)),
@@ -95,7 +90,7 @@ impl SavedData<'_> {
     }
 }
 
-impl DataSource<Error> for SavedData<'_> {
+impl DataSource<Error> for SavedFile<'_> {
     fn size(&self) -> u64 {
         self.attr.size
     }
@@ -119,9 +114,9 @@ impl DataSource<Error> for SavedData<'_> {
 
     async fn check_whole(&self, was_short: bool) -> Result<()> {
         // R100: an object that the sweep has deleted looks like a hole. The sweep dooms the inode before that.
-        match self.file.fetch_placement().await?.generation == self.placement.generation && !was_short {
+        match self.fetch_placement().await?.generation == self.placement.generation && !was_short {
             true => Ok(()),
-            false => Err(ended(self.file.place, self.file.entry)),
+            false => Err(ended(self.place, self.entry)),
         }
     }
 }
@@ -141,7 +136,7 @@ pub(super) async fn copy(place: &Place, entry: &Entry, content: mds::TrashEntry,
             } else {
                 let placement = check_placement(content.placement)?;
                 let pieces = Pieces { bytes: placement.object_size, ..Pieces::default() };
-                copy_data(&SavedData { file: &SavedFile { place, entry }, attr, placement }, &file, pieces).await?;
+                copy_data(&SavedFile { place, entry, attr, placement }, &file, pieces).await?;
             }
             Content::File(file)
         }

@@ -134,7 +134,7 @@ impl<'a> Plan<'a> {
             client,
             options,
             destination: options.to.as_deref().unwrap_or(path).to_owned(),
-            left_out: left_out.into_iter().map(PlannedEntry::left_out).collect(),
+            left_out: left_out.into_iter().map(|it| PlannedEntry::of(it.path, &it.entry, it.why)).collect(),
             folders: Vec::new(),
             outcome: Restored { of_others, may_be_incomplete, ..Restored::default() },
         };

@@ -6,38 +6,13 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use pando_mds_core::restore::{LeftOut, Omission};
+pub use pando_mds_core::restore::RestoreChoice;
 
 use super::place::Entry;
 use super::plan::Plan;
 use super::restore::{self, RestoreOptions, Restored};
 use crate::types::from_nanos;
 use crate::{Client, Result};
-
-/// The decision of a restore about one name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum RestoreChoice {
-    /// The name comes back.
-    Restored,
-    /// The name is left out, because an earlier deletion may have removed it. See [`RestoreOptions::takes_uncertain`].
-    Uncertain,
-    /// The name is left out, because its removal was no part of the deletion.
-    Separate,
-    /// The name is left out, because it was removed too long before the deletion.
-    Older,
-    /// The name is left out, because the caller may not read its content.
-    Forbidden,
-    /// The name is left out, because it exists.
-    Existing,
-    /// The directory is left out, because more than 2,047 removed directories lead to its entries.
-    TooDeep,
-    /// The earlier file is left out, because a rename has given its name to another one.
-    Replaced,
-    /// The directory is left out, because a later one with its path has other permissions. A restore with its
-    /// [`ino`](PlannedEntry::ino) brings it back.
-    OtherPermissions,
-}
 
 /// A removed name that a restore has considered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,20 +44,6 @@ impl PlannedEntry {
             program,
             choice,
         }
-    }
-
-    pub(super) fn left_out(LeftOut { path, entry, why }: LeftOut) -> Self {
-        let choice = match why {
-            Omission::Separate => RestoreChoice::Separate,
-            Omission::Uncertain => RestoreChoice::Uncertain,
-            Omission::Older => RestoreChoice::Older,
-            Omission::Forbidden => RestoreChoice::Forbidden,
-            Omission::Existing => RestoreChoice::Existing,
-            Omission::TooDeep => RestoreChoice::TooDeep,
-            Omission::Replaced => RestoreChoice::Replaced,
-            Omission::OtherPermissions => RestoreChoice::OtherPermissions,
-        };
-        Self::of(path, &entry, choice)
     }
 
     fn restored(path: PathBuf, entry: &Entry) -> Self {

@@ -246,7 +246,8 @@ fn check(world: &World, path: &Path, request: &Request) -> usize {
     }
     for (at, file) in last_deleted.iter().filter(|_| request.uid == 0 && !plan.folders.is_empty()) {
         let is_left_out = plan.left_out.iter().any(|it| at.starts_with(&it.path));
-        let uncertain = plan.left_out.iter().filter(|it| it.why == Omission::Uncertain).map(|it| it.path.as_path());
+        let uncertain =
+            plan.left_out.iter().filter(|it| it.why == RestoreChoice::Uncertain).map(|it| it.path.as_path());
         let has_other_kind =
             restored.keys().copied().chain(uncertain).any(|other| at.starts_with(other) || other.starts_with(at));
         assert!(restored.contains_key(at) || is_left_out || has_other_kind, "R116: {at:?} ({file}) is lost silently");
@@ -275,7 +276,7 @@ fn r116_equal_prefixes_join_up_to_the_first_other_one() {
     assert_eq!(check(&world, Path::new("/d"), &request), 1);
     let (plan, _) = world.plan(Path::new("/d"), request).unwrap();
     let left_out = Vec::from_iter(plan.left_out.iter().map(|it| (it.entry.key.removed_at, it.why)));
-    assert_eq!(left_out, [(4, Omission::OtherPermissions), (2, Omission::OtherPermissions)]);
+    assert_eq!(left_out, [(4, RestoreChoice::OtherPermissions), (2, RestoreChoice::OtherPermissions)]);
 }
 
 proptest! {

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use pando_proto::mds::{FileKind, RemovalManner};
 use pando_proto::removers::{DRIVER_PROGRAMS, REMOVAL_PROGRAMS};
 
-use super::Entry;
+use super::RestoreChoice::{Older, Replaced, Restored, Separate, Uncertain};
+use super::{Entry, RestoreChoice};
 
 /// A session, a process in it, and its program.
 type Process<'a> = (u64, u32, &'a [u8]);
@@ -23,26 +24,8 @@ pub(super) struct Directory<'a> {
     pub entries: &'a [Entry],
 }
 
-/// The relation of an entry to a deletion.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    /// The entry belongs to the deletion.
-    Part,
-    /// The entry may belong to the deletion.
-    Uncertain,
-    /// Another program has removed the name, or the same one in the course of other work.
-    Separate,
-    /// The name was removed too long before the deletion.
-    Older,
-    /// A put or a rename has given the name to another file.
-    Replaced,
-}
-
-impl Verdict {
-    pub fn is_chosen(self) -> bool {
-        matches!(self, Self::Part | Self::Uncertain)
-    }
-}
+/// An entry, with its relation to a deletion. One that surely belongs to it is `Restored`.
+pub(super) type Verdict<'a> = (&'a Entry, RestoreChoice);
 
 impl Entry {
     pub(super) fn process(&self) -> Process<'_> {
@@ -155,22 +138,22 @@ impl Deletion {
     }
 
     /// Returns the verdicts about all entries, in their order.
-    pub fn judge(&self, dirs: &[Directory<'_>]) -> Vec<Vec<Verdict>> {
+    pub fn judge<'a>(&self, dirs: &[Directory<'a>]) -> Vec<Vec<Verdict<'a>>> {
         if self.is_by_time {
             let by_time =
-                |entry: &Entry| if entry.key.removed_at >= self.start() { Verdict::Part } else { Verdict::Older };
+                |entry: &'a Entry| (entry, if entry.key.removed_at >= self.start() { Restored } else { Older });
             return dirs.iter().map(|dir| dir.entries.iter().map(by_time).collect()).collect();
         }
         let listings = listings_of(dirs);
         let processes = self.processes(dirs, &listings);
         let judge_entry = |at: usize, entry: &Entry, is_repeated: bool| match processes.get(&entry.process()) {
-            _ if entry.was_replaced() => Verdict::Replaced,
-            _ if entry.key == self.anchors[0].key && !entry.follows_work() => Verdict::Part,
-            None => Verdict::Separate,
+            _ if entry.was_replaced() => Replaced,
+            _ if entry.key == self.anchors[0].key && !entry.follows_work() => Restored,
+            None => Separate,
             // A program that removes a name again and again during its work does not need it, as with a journal.
-            Some(_) if is_repeated && entry.follows_work() && entry.key != self.anchors[0].key => Verdict::Separate,
-            Some(verdict) => match self.judge_step(dirs[at], at, entry, listings.get(&entry.process())) {
-                Verdict::Part => *verdict,
+            Some(_) if is_repeated && entry.follows_work() && entry.key != self.anchors[0].key => Separate,
+            Some(of_process) => match self.judge_step(dirs[at], at, entry, listings.get(&entry.process())) {
+                Restored => *of_process,
                 doubt => doubt,
             },
         };
@@ -182,12 +165,12 @@ impl Deletion {
                     *removals.entry(entry.process()).or_default() += 1;
                 }
                 let is_repeated = |entry: &Entry| removals.get(&entry.process()).is_some_and(|count| *count > 1);
-                verdicts.extend(of_name.iter().map(|entry| judge_entry(at, entry, is_repeated(entry))));
+                verdicts.extend(of_name.iter().map(|entry| (entry, judge_entry(at, entry, is_repeated(entry)))));
             }
             verdicts
         };
-        let mut verdicts: Vec<Vec<Verdict>> = (0..dirs.len()).map(of_dir).collect();
-        self.mark_older(dirs, &mut verdicts);
+        let mut verdicts = Vec::from_iter((0..dirs.len()).map(of_dir));
+        self.mark_older(&mut verdicts);
         verdicts
     }
 
@@ -196,10 +179,10 @@ impl Deletion {
         &'a self,
         dirs: &[Directory<'a>],
         listings: &BTreeMap<Process<'a>, Listings>,
-    ) -> BTreeMap<Process<'a>, Verdict> {
-        let mut processes: BTreeMap<_, _> = self.anchors.iter().map(|it| (it.process(), Verdict::Uncertain)).collect();
+    ) -> BTreeMap<Process<'a>, RestoreChoice> {
+        let mut processes: BTreeMap<_, _> = self.anchors.iter().map(|it| (it.process(), Uncertain)).collect();
         if self.anchors[0].process() != UNKNOWN {
-            processes.insert(self.anchors[0].process(), Verdict::Part);
+            processes.insert(self.anchors[0].process(), Restored);
         }
         for (_, dir, entry) in all(dirs).filter(|(.., entry)| entry.is_deliberate()) {
             let process = entry.process();
@@ -216,45 +199,44 @@ impl Deletion {
             };
             if entry.remover.manner() == RemovalManner::Recursive {
                 // The process was interrupted while it removed this directory.
-                processes.insert(process, Verdict::Part);
+                processes.insert(process, Restored);
             } else if self.anchors.iter().enumerate().any(is_earlier_run) {
-                processes.entry(process).or_insert(Verdict::Uncertain);
+                processes.entry(process).or_insert(Uncertain);
             }
         }
         processes
     }
 
     /// Judges an entry of a process of the deletion. A long-lived program may have removed the name during its other work.
-    fn judge_step(&self, dir: Directory<'_>, at: usize, entry: &Entry, listings: Option<&Listings>) -> Verdict {
+    fn judge_step(&self, dir: Directory<'_>, at: usize, entry: &Entry, listings: Option<&Listings>) -> RestoreChoice {
         if is_tool(entry.process()) || entry.process() == UNKNOWN {
-            return Verdict::Part;
+            return Restored;
         }
         if entry.was_listed() {
             // Some programs list a large directory again and again while they empty it.
             let is_of_last_listing = listings.and_then(|it| it.last.get(&at)) == Some(&entry.remover.listing);
-            return if is_of_last_listing { Verdict::Part } else { Verdict::Uncertain };
+            return if is_of_last_listing { Restored } else { Uncertain };
         }
         let is_before_tree = listings.and_then(|it| it.first_removal).is_some_and(|first| entry.order() < first);
         let is_temporary = entry.follows_work() && !entry.is_dir();
         let is_in_removed_dir = dir.removal.is_some();
         match (is_before_tree, is_temporary) {
-            (true, _) if is_temporary || is_in_removed_dir => Verdict::Separate,
-            (true, _) => Verdict::Uncertain,
-            (false, true) if is_in_removed_dir => Verdict::Uncertain,
-            (false, true) if self.anchors[0].follows_work() && listings.is_none() => Verdict::Uncertain,
-            (false, true) => Verdict::Separate,
-            (false, false) => Verdict::Part,
+            (true, _) if is_temporary || is_in_removed_dir => Separate,
+            (true, _) => Uncertain,
+            (false, true) if is_in_removed_dir => Uncertain,
+            (false, true) if self.anchors[0].follows_work() && listings.is_none() => Uncertain,
+            (false, true) => Separate,
+            (false, false) => Restored,
         }
     }
 
     /// Finds the beginning of the deletion, and marks the entries before it. A slow deletion may take any time, as long as
     /// it makes no longer pause than `since`. The tool of the anchor may also have been suspended.
-    fn mark_older(&self, dirs: &[Directory<'_>], verdicts: &mut [Vec<Verdict>]) {
+    fn mark_older(&self, verdicts: &mut [Vec<Verdict<'_>>]) {
         let anchor = &self.anchors[0];
         let mut steps: Vec<&Entry> = Vec::new();
-        for ((.., entry), verdict) in all(dirs).zip(verdicts.iter().flatten()) {
-            let is_sure = *verdict == Verdict::Part;
-            if is_sure && is_tool(entry.process()) || verdict.is_chosen() && entry.was_listed() {
+        for &(entry, choice) in verdicts.iter().flatten() {
+            if choice == Restored && is_tool(entry.process()) || choice.is_chosen() && entry.was_listed() {
                 steps.push(entry);
             }
         }
@@ -266,20 +248,20 @@ impl Deletion {
                 start = start.min(step.key.removed_at.saturating_sub(self.since));
             }
         }
-        for ((.., entry), verdict) in all(dirs).zip(verdicts.iter_mut().flatten()) {
-            if entry.key.removed_at < start && *verdict != Verdict::Replaced {
-                *verdict = Verdict::Older;
+        for (entry, choice) in verdicts.iter_mut().flatten() {
+            if entry.key.removed_at < start && *choice != Replaced {
+                *choice = Older;
             }
         }
     }
 
     /// Returns a further anchor if the chosen entries contain no regular file. Somebody has then emptied the tree first.
-    pub fn further_anchor(dirs: &[Directory<'_>], verdicts: &[Vec<Verdict>]) -> Option<Entry> {
-        let judged = || all(dirs).map(|(.., entry)| entry).zip(verdicts.iter().flatten());
-        if judged().any(|(entry, verdict)| verdict.is_chosen() && entry.attr.kind() == FileKind::File) {
+    pub fn further_anchor(verdicts: &[Vec<Verdict<'_>>]) -> Option<Entry> {
+        let judged = || verdicts.iter().flatten().copied();
+        if judged().any(|(entry, choice)| choice.is_chosen() && entry.attr.kind() == FileKind::File) {
             return None;
         }
-        let separate = judged().filter(|(entry, verdict)| **verdict == Verdict::Separate && entry.is_deliberate());
+        let separate = judged().filter(|(entry, choice)| *choice == Separate && entry.is_deliberate());
         separate.map(|(entry, _)| entry).max_by_key(|entry| entry.order()).cloned()
     }
 }

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pando_proto::mds::{Attr, Digest};
 
+use super::RestoreChoice::{Existing, Forbidden, OtherPermissions, Separate, TooDeep};
 use super::history::is_public;
 use super::selection::Selection;
-use super::{DirId, Entry, Facts, Folder, History, LeftOut, Omission, Plan, Reads, Request};
+use super::{DirId, Entry, Facts, Folder, History, LeftOut, Plan, Reads, Request, RestoreChoice};
 
 /// The directories with one path.
 #[derive(Default)]
@@ -137,17 +138,17 @@ impl<'a> Join<'a> {
         own_parents.filter(is_lost).last().map(|(own, _)| own)
     }
 
-    fn leave_out(&mut self, dir: DirId, entry: Entry, why: Omission) {
+    fn leave_out(&mut self, dir: DirId, entry: Entry, why: RestoreChoice) {
         self.plan.left_out.push(LeftOut { path: self.history[dir].path_of(&entry.key.name), entry, why });
     }
 
     /// Leaves a removed directory out. One that cannot be read has that reason.
-    fn leave_out_directory(&mut self, dir: DirId, why: Omission) {
+    fn leave_out_directory(&mut self, dir: DirId, why: RestoreChoice) {
         let Some((parent, entry)) = &self.history[dir].removal else { return };
         let why = match self.history[dir].is_readable() {
             true => why,
-            false if entry.is_forbidden => Omission::Forbidden,
-            false => Omission::TooDeep,
+            false if entry.is_forbidden => Forbidden,
+            false => TooDeep,
         };
         self.leave_out(*parent, Entry::clone(entry), why);
     }
@@ -175,7 +176,7 @@ impl<'a> Join<'a> {
             // The command for a version in a private directory has to bring that directory along.
             let named = lost.filter(|above| self.history[*above].removal.is_some()).unwrap_or(version);
             if listed.insert(named) {
-                self.leave_out_directory(named, Omission::OtherPermissions);
+                self.leave_out_directory(named, OtherPermissions);
             }
         }
         joined
@@ -245,18 +246,18 @@ impl<'a> Join<'a> {
     /// Adds the last file with a name, unless a directory gets that name. The later one of both does.
     fn add_file(&mut self, folder: usize, (source, file): (DirId, Entry), dirs: &mut Versions) {
         match dirs.removed.last() {
-            Some((_, dir)) if dir.order() >= file.order() => return self.leave_out(source, file, Omission::Separate),
+            Some((_, dir)) if dir.order() >= file.order() => return self.leave_out(source, file, Separate),
             Some((dir, _)) if dirs.living.is_none() => {
-                self.leave_out_directory(*dir, Omission::Separate);
+                self.leave_out_directory(*dir, Separate);
                 dirs.removed.clear();
             }
             _ => {}
         }
         if file.is_forbidden {
-            self.leave_out(source, file, Omission::Forbidden);
+            self.leave_out(source, file, Forbidden);
         } else if dirs.living.is_some() && self.request.is_elsewhere {
             // In the old place, the caller finds that the name is taken.
-            self.leave_out(source, file, Omission::Existing);
+            self.leave_out(source, file, Existing);
         } else {
             self.plan.folders[folder].files.push((source, file));
         }

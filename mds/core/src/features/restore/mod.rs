@@ -60,25 +60,36 @@ pub enum Stop {
     Forbidden,
 }
 
-/// The reason why a name stays in the trash.
+/// The decision of a restore about one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Omission {
-    /// Its removal was no part of the deletion, or a later entry of another kind has its path.
-    Separate,
-    /// Its removal may have been a part of the deletion, or earlier work.
+#[non_exhaustive]
+pub enum RestoreChoice {
+    /// The name comes back.
+    Restored,
+    /// The name is left out, because an earlier deletion may have removed it. See `RestoreOptions::takes_uncertain`.
     Uncertain,
-    /// The name was removed too long before the deletion.
+    /// The name is left out, because its removal was no part of the deletion.
+    Separate,
+    /// The name is left out, because it was removed too long before the deletion.
     Older,
-    /// The user may not read it.
+    /// The name is left out, because the caller may not read its content.
     Forbidden,
-    /// A living directory has its path.
+    /// The name is left out, because it exists.
     Existing,
-    /// No rank can read so deep.
+    /// The directory is left out, because more than 2,047 removed directories lead to its entries.
     TooDeep,
-    /// A put or a rename has given its name to another file.
+    /// The earlier file is left out, because a put or a rename has given its name to another one.
     Replaced,
-    /// The directory cannot join the later one with its path, because its permissions differ, or those of one between.
+    /// The directory is left out, because a later one with its path has other permissions. A restore with its
+    /// `ino` brings it back.
     OtherPermissions,
+}
+
+impl RestoreChoice {
+    /// Returns true if the name belongs to the deletion, or may.
+    fn is_chosen(self) -> bool {
+        matches!(self, Self::Restored | Self::Uncertain)
+    }
 }
 
 /// A name that stays in the trash. A directory stands for all below it.
@@ -89,7 +100,7 @@ pub struct LeftOut {
     /// Its removal.
     pub entry: Entry,
     /// The reason.
-    pub why: Omission,
+    pub why: RestoreChoice,
 }
 
 /// A directory that a restore creates or fills.

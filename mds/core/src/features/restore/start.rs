@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use super::deletion::{Deletion, find_anchor};
 use super::join::{Join, Versions};
 use super::selection::{Chosen, select};
-use super::{DirId, Entry, History, LeftOut, Omission, Plan, Reads, Request, Stop};
+use super::{DirId, Entry, History, LeftOut, Plan, Reads, Request, RestoreChoice, Stop};
 
 /// The directories in which a deletion begins, with the entries that the user may mean.
 struct Tops<'a> {
@@ -125,12 +125,12 @@ fn earlier_dirs(
     let mut earlier = Vec::new();
     for (dir, entry) in others.into_iter().rev() {
         let why = if entry.key.removed_at < deletion.start() {
-            Omission::Older
+            RestoreChoice::Older
         } else if entry.is_prefix() || deletion.includes(entry) {
             earlier.push(dir);
             continue;
         } else {
-            Omission::Separate
+            RestoreChoice::Separate
         };
         if left_out.iter().all(|known| known.why != why) {
             left_out.push(LeftOut { path: history[top].path.clone(), entry: entry.clone(), why });

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_proto::mds::{Attr, BodyRecord, Caller, InodeRecord, RemovedNameRecord, TrashEntry, TrashKey, Xattr};
+use pando_proto::mds::{Attr, BodyRecord, InodeRecord, RemovedNameRecord, TrashEntry, TrashKey, Xattr};
 use pando_proto::{Errno, Error, Ino, SubtreeId};
 
 use crate::features::excerpt::Identity;
@@ -24,7 +24,7 @@ pub(super) enum FoundInode {
 /// A caller who reads the trash.
 pub(super) struct Reader<'a> {
     /// The POSIX user.
-    pub caller: Option<&'a Caller>,
+    pub who: Credentials<'a>,
     /// The identity of the caller's credential, if that is limited.
     pub identity: Option<&'a dyn Identity>,
     /// The last rename of the living directory, or of one above it.
@@ -34,8 +34,7 @@ pub(super) struct Reader<'a> {
 impl Reader<'_> {
     /// The owner passes, because he could have changed the mode.
     fn may(&self, inode: &InodeRecord, mask: u32) -> bool {
-        let who = Credentials::new(self.caller);
-        who.owns(inode) || who.may(inode, mask)
+        self.who.owns(inode) || self.who.may(inode, mask)
     }
 
     /// Returns false if the directory may have belonged to another team at the removal of a name.
@@ -48,8 +47,7 @@ impl Reader<'_> {
         // Other directories have protected the name before a rename. A log has one clock for both calls.
         let called_at = name.remover.as_ref().map(|remover| remover.called_at);
         let removed_at = called_at.or(name.retention.map(|retention| retention.removed_at));
-        let who = Credentials::new(self.caller);
-        has_right && (removed_at > Some(self.moved_at) || who.is_root() || who.uid == name.uid)
+        has_right && (removed_at > Some(self.moved_at) || self.who.is_root() || self.who.uid == name.uid)
     }
 
     /// Checks that the caller may pass through a removed directory, and with `lists` also list it.
@@ -78,14 +76,13 @@ impl Reader<'_> {
             ..TrashEntry::default()
         };
         // The file may have been written later, in a directory that the caller cannot reach.
-        let who = Credentials::new(self.caller);
         match found {
             FoundInode::Linked => {
-                TrashEntry { is_linked: true, is_forbidden: !who.is_root() && who.uid != name.uid, ..entry }
+                TrashEntry { is_linked: true, is_forbidden: !self.who.is_root() && self.who.uid != name.uid, ..entry }
             }
             FoundInode::Removed(subtree, inode)
                 if inode.parent != dir.0
-                    && !(who.owns(inode) && self.identity.is_none_or(|it| it.may_read_in(*subtree))) =>
+                    && !(self.who.owns(inode) && self.identity.is_none_or(|it| it.may_read_in(*subtree))) =>
             {
                 TrashEntry { is_forbidden: true, ..entry }
             }
@@ -104,8 +101,7 @@ impl Reader<'_> {
         inode: &InodeRecord,
         body: Option<&Bytes>,
     ) -> Result<Option<TrashEntry>, Error> {
-        let who = Credentials::new(self.caller);
-        entry.xattrs = inode.xattrs.iter().filter(|it| xattr::is_visible(who, &it.name)).cloned().collect();
+        entry.xattrs = inode.xattrs.iter().filter(|it| xattr::is_visible(self.who, &it.name)).cloned().collect();
         let name = Bytes::from_static(inline_limit::XATTR);
         entry.xattrs.extend(inline_limit::xattr(inode).map(|value| Xattr { name, value }));
         entry.link_target = inode.link_target.clone();

@@ -15,6 +15,7 @@ use rustc_hash::FxBuildHasher;
 use super::entries::{FoundInode, Reader};
 use crate::features::excerpt::{ReadContext, Scan, for_shell};
 use crate::operation::interrupt::{OpResult, collect_all};
+use crate::operation::permission::Credentials;
 use crate::store::inode::{in_objects, is_file};
 use crate::store::pipeline::redo::decode_record;
 use crate::store::records::Key;
@@ -80,7 +81,8 @@ impl TrashRead {
 
     fn answer(&self, context: &mut ReadContext<'_>, ways: &mut PassedWays) -> OpResult<ReadTrashResponse> {
         let ReadContext { map, identity, .. } = *context;
-        let mut reader = Reader { caller: self.request.caller.as_ref(), identity, moved_at: self.moved_at };
+        let mut reader =
+            Reader { who: Credentials::new(self.request.caller.as_ref()), identity, moved_at: self.moved_at };
         let dir = self.descend(context, &mut reader, ways)?;
         let (entries, next_after) = if self.request.contents.is_empty() {
             self.list(context, &reader, dir)?
