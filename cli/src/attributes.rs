@@ -149,7 +149,8 @@ impl Attributes {
     pub(crate) async fn set_inline_limit(&self, client: &Client, dir: &Path) -> Result<(), Failure> {
         let Some(limit) = &self.inline_limit else { return Ok(()) };
         match client.set_xattr(dir, INLINE_LIMIT_XATTR, limit, XattrMode::Set).await {
-            Err(error) if error.errno() == Errno::EPERM => Ok(()),
+            // A local file system takes any value, also one that is no limit.
+            Err(error) if matches!(error.errno(), Errno::EPERM | Errno::EINVAL) => Ok(()),
             outcome => Ok(outcome?),
         }
     }

@@ -14,7 +14,7 @@ use pando_proto::{Errno, PORTABLE_INLINE_LIMIT_XATTR, acl, shown};
 use crate::entry::Entry;
 use crate::error::{MirrorError, Result};
 use crate::own_names::{PREFIX, Proof};
-use crate::request::{request, wrong_answer};
+use crate::request::{request, stat, wrong_answer};
 use crate::transfer::{Transfer, count};
 
 /// The way in which a new file gets its content.
@@ -88,10 +88,12 @@ pub(crate) async fn remove_file(
         let found = check_attributes(aside, known, 1).await?;
         // A handle can still write. Other names keep such a write, and the round itself may change the file through them.
         let is_last_name = found.nlink == 1;
-        if let Proof::Hash(hash) = proof
-            && transfer.hash(&Box::pin(aside.open_file()).await?).await? != hash
-        {
-            return Err(interference(known));
+        if let Proof::Hash(hash) = proof {
+            let has_bytes = transfer.hash(&Box::pin(aside.open_file()).await?).await? == hash;
+            // The condition below would miss a change of the attributes during that read.
+            if !has_bytes || is_last_name && stat(aside).await?.version != found.version {
+                return Err(interference(known));
+            }
         }
         let condition = is_last_name.then(|| Condition::tagged(found.tag()).into());
         match request!(aside, Unlink, UnlinkRequest { condition }) {

@@ -160,7 +160,8 @@ mod tests {
         let mut map = RaftStorage::read_committed_map(&dir.path().join("new")).unwrap().unwrap();
         map.feature_level = 1;
         for feature_level in 0..=3 {
-            let session = Session { feature_level, since: map.epoch, nonce: vec![1; 16], ..Session::default() };
+            let nonce = vec![feature_level as u8; 16];
+            let session = Session { feature_level, since: map.epoch, nonce, ..Session::default() };
             map.sessions.insert(ClientId(map.next_client_id), session);
             map.next_client_id += 1;
         }

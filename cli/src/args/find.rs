@@ -95,9 +95,12 @@ impl Comparison {
 }
 
 fn parse_pattern(text: &str) -> Result<Pattern, String> {
-    // `Pattern` takes these two literally, so it would select other files than find(1) does.
+    // `Pattern` takes these three literally, so it would select other files than find(1) does.
     if text.contains("[^") {
         return Err("write `[!a-z]` to exclude characters".to_owned());
+    }
+    if text.contains("[[:") {
+        return Err("write a range like `[A-Z]` instead of a class".to_owned());
     }
     if text.replace(r"[\]", "").contains('\\') {
         return Err(r"put a special character in brackets, like `[*]` or `[\]`".to_owned());

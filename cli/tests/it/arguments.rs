@@ -22,7 +22,9 @@ fn modes_are_octal() {
 #[test]
 fn find_refuses_patterns_that_would_select_other_files_than_in_the_shell() {
     let parse = |pattern| Args::try_parse_from(["pando", "find", "--name", pattern]).map_err(|error| error.to_string());
-    for (pattern, advice) in [("[^a]*", "[!a-z]"), (r"a\*", "[*]"), ("[a", "[[]"), ("a**b", "*.[ch]")] {
+    for (pattern, advice) in
+        [("[^a]*", "[!a-z]"), (r"a\*", "[*]"), ("[a", "[[]"), ("a**b", "*.[ch]"), ("[[:upper:]]", "[A-Z]")]
+    {
         assert!(parse(pattern).unwrap_err().contains(advice), "{pattern}");
     }
     let many_stars = "a*".repeat(100) + "b";

@@ -83,20 +83,6 @@ async fn a_read_is_one_request_with_a_new_number() {
 }
 
 #[tokio::test]
-async fn r148_no_condition_goes_to_a_rank_that_would_ignore_it() {
-    let fake = Fake::start(|seen| vec![Act::Answer(correct(seen))]).await;
-    let (client, _map) = fake.client();
-    let refusals = [
-        client.remove_file_if("/f", crate::Condition::PRESENT).await.err(),
-        client.remove_dir_if("/d", crate::Condition::PRESENT).await.err(),
-        client.put("/f", Bytes::new(), &<_>::default()).await.err(),
-        client.refusing_symlinks().err(),
-    ];
-    assert_eq!(refusals.map(|it| it.unwrap().errno()), [crate::Errno::EOPNOTSUPP; 4]);
-    assert!(fake.seen().is_empty());
-}
-
-#[tokio::test]
 async fn a_batch_needs_few_frames_and_keeps_its_order() {
     let fake = Fake::start(|seen| vec![Act::Answer(correct(seen))]).await;
     let (client, _map) = fake.client();

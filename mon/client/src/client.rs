@@ -13,7 +13,9 @@ use pando_proto::mon::{
     self, RegisterClientRequest, RegisterOsdRequest, RegisterOsdResponse, RegisterRankRequest, RegisterRankResponse,
 };
 use pando_proto::rights::Squash;
-use pando_proto::{ClientId, Epoch, Errno, Error, Ino, MAX_MESSAGE_BYTES, OsdId, PgId, Rank, Reason, ShardId, SubtreeId};
+use pando_proto::{
+    ClientId, Epoch, Errno, Error, Ino, MAX_MESSAGE_BYTES, OsdId, PgId, Rank, Reason, ShardId, SubtreeId,
+};
 use pando_rpc::Net;
 use parking_lot::Mutex;
 use tokio::sync::Notify;

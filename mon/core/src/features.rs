@@ -161,6 +161,7 @@ impl ClusterMap {
 
     /// True until the mons have shut out all programs that are too old. No rank may serve before that.
     pub fn awaits_update(&self) -> bool {
-        self.feature_level < OLDEST_LEVEL || self.feature_level == OLDEST_LEVEL && self.outdated_sessions().next().is_some()
+        self.feature_level < OLDEST_LEVEL
+            || self.feature_level == OLDEST_LEVEL && self.outdated_sessions().next().is_some()
     }
 }

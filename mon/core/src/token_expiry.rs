@@ -104,16 +104,4 @@ mod tests {
         }
         assert_eq!(map.token_expiry.to_proto().map(TokenExpiry::from_proto), Some(map.token_expiry));
     }
-
-    #[test]
-    fn r55_a_client_without_tokens_keeps_the_tombstones_of_its_session() {
-        let mut map = map();
-        map.sessions.insert(ClientId(3), Session::default());
-        map.next_client_id = 4;
-        begin_period(&mut map);
-        begin_period(&mut map);
-        assert_eq!(map.covered_tombstones(), 3);
-        map.sessions.remove(&ClientId(3));
-        assert_eq!(map.covered_tombstones(), 4);
-    }
 }

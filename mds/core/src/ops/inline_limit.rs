@@ -42,6 +42,12 @@ pub(super) fn is_xattr(inode: &Inode, name: &[u8]) -> bool {
     name == XATTR || is_portable && !inode.xattrs.iter().any(|xattr| xattr.name == name)
 }
 
+/// Returns true if setting this attribute sets the limit. Other file systems take any value under the portable name, and a copy
+/// from there must not fail for it.
+pub(super) fn is_set_by(inode: &Inode, name: &[u8], value: &[u8]) -> bool {
+    is_xattr(inode, name) && (name == XATTR || parse(value).is_ok())
+}
+
 /// Returns the limit of a directory under its portable name.
 pub(super) fn portable_xattr(inode: &Inode) -> Option<Xattr> {
     let value = xattr(inode)?;

@@ -4,8 +4,8 @@ use pando_proto::Errno;
 use pando_proto::mds::{FileKind, UnlinkRequest, UnlinkResponse};
 
 use super::remove::{check_within, drop_link, drop_name};
-use super::{condition, expiry, parents};
-use crate::features::hooks::note_remover;
+use super::{condition, parents};
+use crate::features::hooks::{expiry, note_remover};
 use crate::operation::interrupt::OpResult;
 use crate::operation::permission::Credentials;
 use crate::operation::resolve::{entry, remote_owner};

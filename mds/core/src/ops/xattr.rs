@@ -108,7 +108,7 @@ pub(super) fn change(
     value: &[u8],
     mode: i32,
 ) -> OpResult<()> {
-    if inline_limit::is_xattr(inode, name) {
+    if inline_limit::is_set_by(inode, name, value) {
         check_mode(mode, inline_limit::xattr(inode).is_some())?;
         return inline_limit::set(who, inode, Some(value));
     }

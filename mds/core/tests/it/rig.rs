@@ -264,6 +264,11 @@ impl Rig {
                 }
                 Outcome::NeedInos(shard) => self.add_inos(shard),
                 Outcome::NeedSpill(ino) => self.spill(ino),
+                // Only the forest runs tasks.
+                Outcome::Continue(..) => {
+                    self.ns.unpin(waiter);
+                    return Err(Error::posix(Errno::EOPNOTSUPP));
+                }
                 other => panic!("one subtree alone: {other:?}"),
             }
         }

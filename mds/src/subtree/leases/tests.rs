@@ -120,7 +120,10 @@ fn r29_a_change_waits_for_the_last_reader() {
     let mut rig = Rig::new();
     assert_eq!([rig.ask(A, false), rig.ask(B, false)], [GrantDecision::Granted, GrantDecision::Granted]);
     assert_eq!(rig.change(B), Some(DIR));
-    assert_eq!([rig.sent(A), rig.sent(B)], [[Outgoing::Recall(recall(1))], [Outgoing::Recall(recall(2))]]);
+    assert_eq!(
+        [rig.sent(A), rig.sent(B)],
+        [1, 2].map(|id| [Outgoing::Recall(Recall { keeps_copy: true, ..recall(id) })])
+    );
     assert_eq!(rig.receive(A, Request::Release(1)), []);
     assert_eq!(rig.receive(B, Request::Release(2)), [LeaseEffect::ResumeDirectory(DIR)]);
     assert_eq!(rig.change(B), None);
@@ -145,8 +148,10 @@ fn r127_a_discard_recalls_its_whole_range_at_once() {
 #[test]
 fn r39_a_reader_downgrades_the_writer_whose_log_then_closes() {
     let mut rig = Rig::new();
-    assert_eq!([rig.ask(A, true), rig.ask(B, false)], [GrantDecision::Granted, GrantDecision::Wait]);
-    assert_eq!(rig.sent(A), [Outgoing::Recall(Recall { keeps_shared: true, ..recall(1) })]);
+    assert_eq!(rig.ask(A, true), GrantDecision::Granted);
+    rig.conditions.now += pando_mds_core::leases::TURN_TIME;
+    assert_eq!(rig.ask(B, false), GrantDecision::Wait);
+    assert_eq!(rig.sent(A), [Outgoing::Recall(Recall { keeps_shared: true, keeps_copy: true, ..recall(1) })]);
     assert_eq!(rig.receive(A, Request::Release(1)), [LeaseEffect::ResumeDirectory(DIR), close_log(A)]);
     assert_eq!(rig.ask(B, false), GrantDecision::Granted);
 }
@@ -194,7 +199,10 @@ fn r61_each_recall_of_an_exclusive_lease_may_be_declined() {
     rig.ask(A, true);
     for (id, requester) in [(1, A), (2, B)] {
         assert_eq!(rig.change(requester), Some(DIR));
-        assert_eq!(rig.sent(A), [Outgoing::Recall(Recall { is_optional: requester == A, ..recall(id) })]);
+        assert_eq!(
+            rig.sent(A),
+            [Outgoing::Recall(Recall { is_optional: requester == A, keeps_copy: true, ..recall(id) })]
+        );
         assert_eq!(rig.receive(A, Request::Keep(id)), [LeaseEffect::FailRequests(A, DIR)]);
     }
     assert!(rig.leases.has_exclusive() && !rig.leases.is_needed_back(A));

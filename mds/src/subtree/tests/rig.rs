@@ -1,7 +1,6 @@
 //! A namespace, its pool and its map in memory, for the tests of the actor's parts.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -22,7 +21,6 @@ use pando_rpc::SystemClock;
 use crate::backends::{Io, Page, Records};
 use crate::background::JobBoard;
 use crate::ownership::Ownership;
-use crate::session::SessionSubscriptions;
 use crate::subtree::actor::map_view::MapView;
 
 pub const OWN: Ownership = Ownership { subtree: ROOT_SUBTREE, epoch: Epoch(3), root: Ino::ROOT };

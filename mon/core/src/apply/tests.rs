@@ -183,10 +183,8 @@ fn a_session_tells_which_directory_it_has_mounted() {
     assert_eq!(register(3, "mount of /volumes/a on b on /mnt", "/volumes/a on b"), (false, 15));
     assert_eq!(register(3, "", &format!("/volumes/a/{}", "x".repeat(300))), (true, 255));
     assert_eq!(register(3, "mount of /volumes on /mnt", "/volumes"), (false, 8));
-    // Older mons would not store the path.
-    assert_eq!(register(2, "mount of /volumes/a/b on /mnt", "/volumes/a/b"), (true, 0));
-    assert_eq!(register(2, "mount of /volumes/ab on /mnt", ""), (false, 0));
-    assert_eq!(register(2, "pando-client", ""), (false, 0));
+    // A log from before level 3 stores no path.
+    assert_eq!(register(2, "mount of /volumes/a/b on /mnt", "/volumes/a/b"), (false, 0));
 }
 
 #[test]

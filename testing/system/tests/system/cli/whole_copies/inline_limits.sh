@@ -20,3 +20,8 @@ as_user ./pando get -rp /home local/by-get; pando put -rp local/by-get /; has_li
 # A diff sees a new limit, and takes an old one for no change.
 pando snapshot create /home v1; echo new | pando put - /home/images/file; pando inline set /home/plain 0
 [ "$(pando --uid 7 diff /home v1 | cut -c3- | xargs)" = 'images/file plain/' ]
+
+# A value that is no limit stops no copy.
+mkdir -p odd/dir; echo kept >odd/dir/file; setfattr -n user.pando.inline_limit -v junk odd/dir
+pando put -rp odd /by-put; rsync -aX odd m/
+[ "$(pando cat /by-put/dir/file) $(pando xattr get /odd/dir user.pando.inline_limit)" = 'kept junk' ]
