@@ -124,8 +124,9 @@ fn r29_a_change_waits_for_the_last_reader() {
         [rig.sent(A), rig.sent(B)],
         [1, 2].map(|id| [Outgoing::Recall(Recall { keeps_copy: true, ..recall(id) })])
     );
-    assert_eq!(rig.receive(A, Request::Release(1)), []);
-    assert_eq!(rig.receive(B, Request::Release(2)), [LeaseEffect::ResumeDirectory(DIR)]);
+    assert_eq!(rig.receive(A, Request::Release(1)), [LeaseEffect::BeginJournal(A, DIR, 1)]);
+    let of_last = [LeaseEffect::BeginJournal(B, DIR, 2), LeaseEffect::ResumeDirectory(DIR)];
+    assert_eq!(rig.receive(B, Request::Release(2)), of_last);
     assert_eq!(rig.change(B), None);
     assert_eq!(rig.ask(A, false), GrantDecision::Denied);
 }
@@ -146,13 +147,13 @@ fn r127_a_discard_recalls_its_whole_range_at_once() {
 }
 
 #[test]
-fn r39_a_reader_downgrades_the_writer_whose_log_then_closes() {
+fn r39_a_reader_downgrades_the_writer_whose_log_stays_open_for_its_next_turn() {
     let mut rig = Rig::new();
     assert_eq!(rig.ask(A, true), GrantDecision::Granted);
     rig.conditions.now += pando_mds_core::leases::TURN_TIME;
     assert_eq!(rig.ask(B, false), GrantDecision::Wait);
     assert_eq!(rig.sent(A), [Outgoing::Recall(Recall { keeps_shared: true, keeps_copy: true, ..recall(1) })]);
-    assert_eq!(rig.receive(A, Request::Release(1)), [LeaseEffect::ResumeDirectory(DIR), close_log(A)]);
+    assert_eq!(rig.receive(A, Request::Release(1)), [LeaseEffect::ResumeDirectory(DIR)]);
     assert_eq!(rig.ask(B, false), GrantDecision::Granted);
 }
 

@@ -192,11 +192,14 @@ async fn the_directory_of_7d2f19a1_opens_with_shared_pages_clones_and_bases() {
     open_and_change(&RELEASE_0_6, check).await;
 }
 
-/// The last OSD stays in the map and never reports its version. Each pool has two copies and needs both for a write, so
-/// an OSD with an empty directory takes its place.
-async fn open_without_an_osd(fixture: &Fixture) {
+/// The OSD in the directory `lost` stays in the map and never reports its version. Each pool has two copies and needs both
+/// for a write, so an OSD with an empty directory takes its place.
+///
+/// It is the OSD with the lowest id, which leaves its groups first if all leases end together. A group whose last member is
+/// lost would wait for `pando osd lost` (R26).
+async fn open_without_an_osd(fixture: &Fixture, lost: u32) {
     let (dir, options) = fixture.unpack();
-    std::fs::remove_dir_all(dir.path().join(format!("data/osd.{}", fixture.osds - 1))).unwrap();
+    std::fs::remove_dir_all(dir.path().join(format!("data/osd.{lost}"))).unwrap();
     let check = async |cluster: &LocalCluster, client: &Client| {
         let admin = cluster.admin().admin();
         admin.set_setting("down_out_millis", "1000").await.unwrap();
@@ -209,10 +212,11 @@ async fn open_without_an_osd(fixture: &Fixture) {
     with_administrator(options, check).await;
 }
 
-/// The clusters mostly wait for leases to end, so they run at the same time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "slow: .ci/run runs it"]
 async fn r56_the_directory_of_each_release_opens_if_an_osd_never_returns() {
-    let fixtures = [&RELEASE_0_1, &RELEASE_0_2, &RELEASE_0_3, &RELEASE_0_4, &RELEASE_0_5, &RELEASE_0_6];
-    futures_util::future::join_all(fixtures.map(open_without_an_osd)).await;
+    open_without_an_osd(&RELEASE_0_1, 1).await;
+    for fixture in [&RELEASE_0_2, &RELEASE_0_3, &RELEASE_0_4, &RELEASE_0_5, &RELEASE_0_6] {
+        open_without_an_osd(fixture, 0).await;
+    }
 }
