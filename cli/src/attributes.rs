@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Once;
 
 use bytes::Bytes;
+use pando_client::internal::NoneIf;
 use pando_client::internal::copy::{self, Attempt, Content, NewCopy, Target};
 use pando_client::{Client, XattrMode};
 use pando_proto::mds::{FileKind, Xattr};
@@ -18,7 +19,7 @@ use rustix::fs::{
     AtFlags, CWD, Timespec, Timestamps, XattrFlags, fgetxattr, fremovexattr, fsetxattr, futimens, utimensat,
 };
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 
 /// The largest value of an extended attribute in Linux.
 const MAX_XATTR_BYTES: usize = 64 << 10;
@@ -90,23 +91,15 @@ impl Attributes {
     }
 
     /// Takes the attributes of a file or directory in the cluster, with its ACLs and its inline limit.
-    pub(crate) async fn with_acls(
-        client: &Client,
-        path: &Path,
-        found: &pando_client::Metadata,
-    ) -> Result<Self, Failure> {
+    pub(crate) async fn with_acls(client: &Client, path: &Path, found: &pando_client::Metadata) -> Result<Self> {
         let mut attributes = Self::in_cluster(found);
         for name in acl::XATTRS.into_iter().filter(|_| found.has_acl()) {
-            match client.get_xattr(path, name).await {
-                Err(error) if error.errno() == Errno::ENODATA => {}
-                value => attributes.common.add_xattr(name, value?),
+            if let Some(value) = client.get_xattr(path, name).await.none_if(&[Errno::ENODATA])? {
+                attributes.common.add_xattr(name, value);
             }
         }
         if found.is_dir() {
-            match client.get_xattr(path, INLINE_LIMIT_XATTR).await {
-                Err(error) if error.errno() == Errno::ENODATA => {}
-                value => attributes.inline_limit = Some(value?),
-            }
+            attributes.inline_limit = client.get_xattr(path, INLINE_LIMIT_XATTR).await.none_if(&[Errno::ENODATA])?;
         }
         Ok(attributes)
     }
@@ -117,7 +110,7 @@ impl Attributes {
     }
 
     /// Refuses ACLs that the cluster would refuse, before the copy begins.
-    pub(crate) fn check_for(&self, client: &Client, original: &Path) -> Result<(), Failure> {
+    pub(crate) fn check_for(&self, client: &Client, original: &Path) -> Result<()> {
         if client.map().allows_acls() && self.common.xattrs.iter().any(|xattr| xattr.value.len() > acl::MAX_VALUE_BYTES)
         {
             return Err(
@@ -128,7 +121,7 @@ impl Attributes {
     }
 
     /// Sets the attributes of a copy in the cluster, as far as the user may. `follow` selects the target of a symlink.
-    pub(crate) async fn set_in_cluster(&self, client: &Client, path: &Path, follow: bool) -> Result<(), Failure> {
+    pub(crate) async fn set_in_cluster(&self, client: &Client, path: &Path, follow: bool) -> Result<()> {
         self.warn_if_acls_are_off(client);
         Target::at(client, path, follow)?.set_allowed(&self.common).await?;
         Ok(())
@@ -136,23 +129,20 @@ impl Attributes {
 
     /// Creates a small file or a symlink in the cluster, with the attributes that the user may set. Returns false if the
     /// name exists.
-    pub(crate) async fn create_in_cluster(&self, client: &Client, path: &Path, bytes: Bytes) -> Result<bool, Failure> {
+    pub(crate) async fn create_in_cluster(&self, client: &Client, path: &Path, bytes: Bytes) -> Result<bool> {
         self.warn_if_acls_are_off(client);
         let new = NewCopy { attributes: self.common.clone(), ..NewCopy::default() };
-        match copy::create(&Target::at(client, path, false)?, Content::Bytes(bytes), &new).await {
-            Err(error) if error.errno() == Errno::EEXIST => Ok(false),
-            outcome => Ok(outcome.map(|_| true)?),
-        }
+        let created = copy::create(&Target::at(client, path, false)?, Content::Bytes(bytes), &new).await;
+        Ok(created.none_if(&[Errno::EEXIST])?.is_some())
     }
 
     /// Gives a directory in the cluster the inline limit, if the user may. The limit applies to the files that follow.
-    pub(crate) async fn set_inline_limit(&self, client: &Client, dir: &Path) -> Result<(), Failure> {
+    pub(crate) async fn set_inline_limit(&self, client: &Client, dir: &Path) -> Result<()> {
         let Some(limit) = &self.inline_limit else { return Ok(()) };
-        match client.set_xattr(dir, INLINE_LIMIT_XATTR, limit, XattrMode::Set).await {
-            // A local file system takes any value, also one that is no limit.
-            Err(error) if matches!(error.errno(), Errno::EPERM | Errno::EINVAL) => Ok(()),
-            outcome => Ok(outcome?),
-        }
+        // A local file system takes any value, also one that is no limit.
+        let outcome = client.set_xattr(dir, INLINE_LIMIT_XATTR, limit, XattrMode::Set).await;
+        outcome.none_if(&[Errno::EPERM, Errno::EINVAL])?;
+        Ok(())
     }
 
     fn warn_if_acls_are_off(&self, client: &Client) {

@@ -39,6 +39,9 @@ pub fn print_note(text: &str, files: u64, bytes: u64) {
     }
 }
 
+/// A result whose error is usually a [`Failure`].
+pub type Result<T, E = Failure> = std::result::Result<T, E>;
+
 /// Reason why a command has failed.
 #[derive(Debug)]
 pub enum Failure {
@@ -306,7 +309,7 @@ pub struct Failures(u8);
 
 impl Failures {
     /// Prints an error. Returns `Err` if the command cannot continue.
-    pub fn note(&mut self, outcome: Result<(), Failure>) -> Result<(), Failure> {
+    pub fn note(&mut self, outcome: Result<()>) -> Result<()> {
         match outcome {
             Ok(()) => Ok(()),
             Err(failure @ Failure::OutputClosed) => Err(failure),
@@ -319,7 +322,7 @@ impl Failures {
         }
     }
 
-    pub fn finish(self) -> Result<(), Failure> {
+    pub fn finish(self) -> Result<()> {
         if self.0 == 0 { Ok(()) } else { Err(Failure::Printed(self.0)) }
     }
 }

@@ -2,13 +2,13 @@
 
 use pando_rpc::StopSignals;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 
 /// Installs the handlers. From then on, the signals do not end the process.
 pub struct Interrupts(StopSignals);
 
 impl Interrupts {
-    pub fn watch() -> Result<Self, Failure> {
+    pub fn watch() -> Result<Self> {
         StopSignals::watch().map(Self).map_err(|error| Failure::local("signals", &error))
     }
 
@@ -18,10 +18,7 @@ impl Interrupts {
     }
 
     /// Runs `work`, unless a signal comes first. The work is dropped then.
-    pub async fn unless_interrupted<T>(
-        &mut self,
-        work: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
+    pub async fn unless_interrupted<T>(&mut self, work: impl Future<Output = Result<T>>) -> Result<T> {
         tokio::select! {
             outcome = work => outcome,
             interrupted = self.next() => Err(interrupted),

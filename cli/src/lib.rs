@@ -73,6 +73,8 @@ use args::{Args, Command, DaemonCommand};
 use failure::Failure;
 use session::Session;
 
+use crate::failure::Result;
+
 /// Runs the command that the arguments of this process name.
 pub fn main() -> ExitCode {
     if let Some(code) = pando_fuse::serve_as_helper() {
@@ -140,7 +142,7 @@ pub fn main() -> ExitCode {
 }
 
 /// One thread is enough, because the daemons of `up` have their own threads.
-fn run(verb: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+fn run(verb: impl Future<Output = Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::local("runtime", &error))?;
     let outcome = runtime.block_on(verb);
@@ -150,7 +152,7 @@ fn run(verb: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
 }
 
 /// Runs a command. If no rank answers, the error also says how many ranks are up.
-async fn perform(session: Session, command: Command) -> Result<(), Failure> {
+async fn perform(session: Session, command: Command) -> Result<()> {
     match dispatch(&session, command).await {
         Err(failure) if failure.exit_code() == 3 => Err(failure.seen_by_mons(session.ranks_up().await)),
         Err(failure) if session.can_delete => Err(mount_paths::explain_symlink(failure)),
@@ -158,7 +160,7 @@ async fn perform(session: Session, command: Command) -> Result<(), Failure> {
     }
 }
 
-async fn dispatch(session: &Session, command: Command) -> Result<(), Failure> {
+async fn dispatch(session: &Session, command: Command) -> Result<()> {
     match command {
         Command::Up(_)
         | Command::Daemon(_)

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use pando_proto::Errno;
 use rustix::fs::OFlags;
+use tempfile::TempPath;
 
 use crate::attributes::Attributes;
 
@@ -87,9 +88,7 @@ pub fn no_follow() -> OpenOptions {
 
 /// Removed when it is dropped, unless it has taken its place.
 #[derive(Debug)]
-pub struct Temporary {
-    path: Option<PathBuf>,
-}
+pub struct Temporary(TempPath);
 
 impl Temporary {
     /// A new file in the same directory that only its owner may read.
@@ -99,7 +98,7 @@ impl Temporary {
             let number = MADE.fetch_add(1, Ordering::Relaxed);
             let path = dir.join(format!(".pando-get-{}-{number}", std::process::id()));
             match OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path) {
-                Ok(file) => return Ok((Self { path: Some(path) }, file)),
+                Ok(file) => return Ok((Self(TempPath::try_from_path(path)?), file)),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
             }
@@ -124,10 +123,8 @@ impl Temporary {
     /// Replaces `path` by what `make` creates under a temporary name.
     fn replace_by(path: &Path, make: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
         let (temporary, _) = Self::beside(path)?;
-        if let Some(name) = &temporary.path {
-            fs::remove_file(name)?;
-            make(name)?;
-        }
+        fs::remove_file(&temporary.0)?;
+        make(&temporary.0)?;
         temporary.rename_to(path)
     }
 
@@ -141,19 +138,7 @@ impl Temporary {
     }
 
     /// Gives the file its name. Mode and owner stay as they are.
-    pub(crate) fn rename_to(mut self, path: &Path) -> io::Result<()> {
-        let Some(temporary) = self.path.as_ref() else { return Ok(()) };
-        fs::rename(temporary, path)?;
-        self.path = None;
-        Ok(())
-    }
-}
-
-impl Drop for Temporary {
-    fn drop(&mut self) {
-        if let Some(path) = &self.path {
-            // What failed is told already.
-            let _ = fs::remove_file(path);
-        }
+    pub(crate) fn rename_to(self, path: &Path) -> io::Result<()> {
+        Ok(self.0.persist(path)?)
     }
 }

@@ -11,7 +11,7 @@ use pando_fuse::MountEntry;
 use pando_proto::Errno;
 
 use crate::args::SubtreeName;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output::text_of;
 
 /// Commands all of whose paths are local.
@@ -100,7 +100,7 @@ impl<'a> Verb<'a> {
 }
 
 /// Refuses a change at a path that may name something else than the user thinks. Returns true if the command can delete a tree.
-pub fn check(line: &ArgMatches) -> Result<bool, Failure> {
+pub fn check(line: &ArgMatches) -> Result<bool> {
     let verb = Verb::of(line);
     let paths = TYPED.get_or_init(|| verb.paths_in_cluster());
     if !verb.only_reads() {
@@ -113,7 +113,7 @@ pub fn check(line: &ArgMatches) -> Result<bool, Failure> {
 }
 
 /// Refuses a path that is relative or has `..`. Without symlinks, any other one is the real path of its directory.
-pub fn check_plain(path: &Path) -> Result<(), Failure> {
+pub fn check_plain(path: &Path) -> Result<()> {
     if path.is_absolute() && path.components().all(|part| part != Component::ParentDir) {
         return Ok(());
     }
@@ -132,7 +132,7 @@ pub fn explain_symlink(failure: Failure) -> Failure {
 }
 
 /// Refuses a relative path that names something else in the working directory, if that is on a mount or in a job's tree.
-fn check_working_directory(paths: &[PathBuf]) -> Result<(), Failure> {
+fn check_working_directory(paths: &[PathBuf]) -> Result<()> {
     let mut relative = paths.iter().filter(|path| path.is_relative()).peekable();
     let Some(first) = relative.peek() else { return Ok(()) };
     let Some(here) = working_directory() else { return Ok(()) };

@@ -17,18 +17,14 @@ use pando_client::{FileKind, Metadata};
 pub use pando_proto::shown;
 use serde_json::{Map, Value, json};
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 
 /// Adds a name to a JSON object under `key`.
 pub fn put_name(object: &mut Map<String, Value>, key: &str, name: &[u8]) {
-    match std::str::from_utf8(name) {
-        Ok(name) => {
-            object.insert(key.to_owned(), name.into());
-        }
-        Err(_) => {
-            object.insert(key.to_owned(), shown(name).into());
-            object.insert("escaped".to_owned(), true.into());
-        }
+    let text = str::from_utf8(name);
+    object.insert(key.to_owned(), text.map_or_else(|_| shown(name), str::to_owned).into());
+    if text.is_err() {
+        object.insert("escaped".to_owned(), true.into());
     }
 }
 
@@ -55,13 +51,13 @@ pub fn nanos(time: SystemTime) -> i64 {
 }
 
 /// Prints a line on standard output. It cannot control a terminal, whatever names it contains.
-pub fn line(text: impl AsRef<str>) -> Result<(), Failure> {
+pub fn line(text: impl AsRef<str>) -> Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{}", pando_proto::without_escapes(text.as_ref())).map_err(|error| Failure::output(&error))
 }
 
 /// Prints a JSON object on standard output.
-pub fn object(object: impl Into<Value>) -> Result<(), Failure> {
+pub fn object(object: impl Into<Value>) -> Result<()> {
     line(object.into().to_string())
 }
 
@@ -155,6 +151,11 @@ pub fn bytes_text(bytes: u64) -> String {
     indicatif::HumanBytes(bytes).to_string()
 }
 
+/// Returns the text of a cell, or a dash if it has none.
+pub fn or_dash(text: Option<String>) -> String {
+    text.unwrap_or_else(|| "-".to_owned())
+}
+
 /// Formats thousandths as a percentage without decimals.
 pub fn share_text(permille: u32) -> String {
     format!("{:.0} %", f64::from(permille) / 10.0)
@@ -171,7 +172,7 @@ pub fn latency_text(seconds: f64) -> String {
 }
 
 /// Prints a table with a heading.
-pub fn table(head: &[&str], rows: &[Vec<String>]) -> Result<(), Failure> {
+pub fn table(head: &[&str], rows: &[Vec<String>]) -> Result<()> {
     table_lines(head, rows).into_iter().try_for_each(line)
 }
 

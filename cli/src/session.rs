@@ -12,7 +12,7 @@ use pando_proto::Epoch;
 use pando_rpc::{Net, Shutdown, tls};
 
 use crate::args::Args;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::identity::{acting_user, is_administrative};
 
 /// Timeout for the first answer of a mon, without `--timeout`. It is short, because a user waits.
@@ -22,6 +22,7 @@ const LOOK_LIMIT: Duration = Duration::from_secs(1);
 /// Timeout for a call, without `--timeout`.
 const CALL_LIMIT: Duration = Duration::from_secs(30);
 
+#[derive(Default)]
 pub struct Session {
     mons: Vec<String>,
     /// The file with the credential for a secured cluster.
@@ -41,7 +42,7 @@ pub struct Session {
 
 impl Session {
     /// Returns an error if an address of a mon is invalid.
-    pub fn new(args: &Args) -> Result<Self, Failure> {
+    pub fn new(args: &Args) -> Result<Self> {
         let mons = address::choose_mons(args.mons.as_slice(), None).map_err(Failure::Usage)?;
         let mons = mons.unwrap_or_else(|| vec![address::LOCAL_MON.to_owned()]);
         let credential = path::choose_credential(args.credential.as_deref()).map_err(Failure::Usage)?;
@@ -72,18 +73,7 @@ impl Session {
 
     /// Returns the session of the user who runs this process, with these mons.
     pub(crate) fn of_caller(mons: Vec<String>, credential: Option<PathBuf>) -> Self {
-        let user = process_user();
-        Self {
-            mons,
-            credential,
-            json: false,
-            is_verbose: false,
-            timeout: None,
-            user,
-            umask: None,
-            names_user: false,
-            can_delete: false,
-        }
+        Self { mons, credential, user: process_user(), ..Self::default() }
     }
 
     /// Returns the session of the same command with another cluster.
@@ -116,12 +106,12 @@ impl Session {
     }
 
     /// Begins a client session. Close it with [`finish`].
-    pub(crate) async fn client(&self) -> Result<Client, Failure> {
+    pub(crate) async fn client(&self) -> Result<Client> {
         self.client_of("pando command").await
     }
 
     /// Begins a client session that `pando session ls` shows with the name of a program.
-    pub(crate) async fn client_of(&self, program: &str) -> Result<Client, Failure> {
+    pub(crate) async fn client_of(&self, program: &str) -> Result<Client> {
         Ok(self.client_with(program, |builder| builder).await?)
     }
 
@@ -138,9 +128,9 @@ impl Session {
     /// Runs a command with a client session of its own.
     pub(crate) async fn with_client<A, T>(
         &self,
-        command: impl AsyncFnOnce(&Self, &Client, A) -> Result<T, Failure>,
+        command: impl AsyncFnOnce(&Self, &Client, A) -> Result<T>,
         args: A,
-    ) -> Result<T, Failure> {
+    ) -> Result<T> {
         let client = self.client().await?;
         let outcome = async {
             let acting = if self.can_delete { client.refusing_symlinks()? } else { client.clone() };
@@ -151,7 +141,7 @@ impl Session {
     }
 
     /// Begins the sessions of a program that runs for long. Its map has the sessions of all clients.
-    pub(crate) async fn reconnecting_client(&self, program: &str) -> Result<ReconnectingClient, Failure> {
+    pub(crate) async fn reconnecting_client(&self, program: &str) -> Result<ReconnectingClient> {
         let builder = self.builder().reduced_map(false).description(program);
         Ok(builder.connect_reconnecting().await.map_err(|error| self.unreachable(error.into()))?)
     }
@@ -177,17 +167,17 @@ impl Session {
     }
 
     /// Connects to the mons only, without a session.
-    pub(crate) fn admin(&self) -> Result<AdminClient, Failure> {
+    pub(crate) fn admin(&self) -> Result<AdminClient> {
         Ok(self.mon()?.admin())
     }
 
     /// Creates a client of the mons.
-    pub(crate) fn mon(&self) -> Result<MonClient, Failure> {
+    pub(crate) fn mon(&self) -> Result<MonClient> {
         Ok(MonClient::new(self.net()?, self.mons.clone())?.with_limit(self.connect_limit()))
     }
 
     /// Connects to the mons only, and follows the cluster map until `shutdown`.
-    pub(crate) async fn watch_map(&self, shutdown: Shutdown) -> Result<MapWatch, Failure> {
+    pub(crate) async fn watch_map(&self, shutdown: Shutdown) -> Result<MapWatch> {
         let mon = self.mon()?;
         let map = mon.get_map(Epoch(0)).await.map_err(|error| self.unreachable(error))?;
         Ok(mon.watch(map, shutdown))
@@ -210,8 +200,13 @@ impl Session {
     }
 
     /// Confirms a change that has no output for people: prints the object only with `--json`.
-    pub(crate) fn confirm(&self, object: impl Into<serde_json::Value>) -> Result<(), Failure> {
+    pub(crate) fn confirm(&self, object: impl Into<serde_json::Value>) -> Result<()> {
         if self.json { crate::output::object(object) } else { Ok(()) }
+    }
+
+    /// Prints the result of a command: the object with `--json`, and otherwise the text.
+    pub(crate) fn report(&self, object: impl Into<serde_json::Value>, text: impl AsRef<str>) -> Result<()> {
+        if self.json { crate::output::object(object) } else { crate::output::line(text) }
     }
 
     /// Returns the addresses of the mons as the user has given them.
@@ -221,7 +216,7 @@ impl Session {
 }
 
 /// Ends the session. Errors are ignored, because the changes of the command are already durable.
-pub async fn finish<T>(client: Client, outcome: Result<T, Failure>) -> Result<T, Failure> {
+pub async fn finish<T>(client: Client, outcome: Result<T>) -> Result<T> {
     let _ = tokio::time::timeout(CONNECT_LIMIT, client.close()).await;
     outcome
 }

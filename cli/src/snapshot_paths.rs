@@ -4,7 +4,7 @@ use std::path::Path;
 
 use pando_proto::snapshots::DIRECTORY;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output::text_of;
 
 /// Splits `DIR/.snapshots/NAME` into the directory and the name.
@@ -14,7 +14,7 @@ pub fn split(path: &Path) -> Option<(&Path, &str)> {
 }
 
 /// Returns the directory and the name for each snapshot in `DIR NAME...`. The path of a snapshot may replace each word.
-pub fn all_named<'a>(first: &'a Path, others: &'a [String]) -> Result<Vec<(&'a Path, &'a str)>, Failure> {
+pub fn all_named<'a>(first: &'a Path, others: &'a [String]) -> Result<Vec<(&'a Path, &'a str)>> {
     let mut named = Vec::from_iter(split(first));
     let dir = named.first().map_or(first, |(dir, _)| dir);
     for word in others {

@@ -10,7 +10,7 @@ use pando_client::Client;
 use pando_proto::{Epoch, Errno, Error, Reason, SubtreeId};
 
 use crate::args::SubtreeName;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output;
 use crate::session::{Session, finish};
 
@@ -30,7 +30,7 @@ fn is_temporary(error: &Error) -> bool {
 ///
 /// # Errors
 /// The path is not the root of a subtree, or cannot be resolved.
-pub async fn resolve(session: &Session, name: &SubtreeName) -> Result<SubtreeId, Failure> {
+pub async fn resolve(session: &Session, name: &SubtreeName) -> Result<SubtreeId> {
     let path = match name {
         SubtreeName::Id(id) => return Ok(SubtreeId(*id)),
         SubtreeName::Path(path) => path,
@@ -38,7 +38,7 @@ pub async fn resolve(session: &Session, name: &SubtreeName) -> Result<SubtreeId,
     session.with_client(async |_, client, path| root_at(client, path).await, path.as_path()).await
 }
 
-async fn root_at(client: &Client, path: &Path) -> Result<SubtreeId, Failure> {
+async fn root_at(client: &Client, path: &Path) -> Result<SubtreeId> {
     let at = client.locate(path).await.map_err(|error| Failure::from(error).at(path))?;
     let map = client.map();
     let subtree = map.subtrees.get(&at.subtree);
@@ -54,13 +54,13 @@ async fn root_at(client: &Client, path: &Path) -> Result<SubtreeId, Failure> {
 ///
 /// # Errors
 /// The path is not a directory or already the root of a subtree, or the owner refuses.
-pub async fn split(session: &Session, path: &Path) -> Result<(SubtreeId, Epoch), Failure> {
+pub async fn split(session: &Session, path: &Path) -> Result<(SubtreeId, Epoch)> {
     let client = session.client().await?;
     let outcome = split_by(session, &client, path).await;
     finish(client, outcome).await.map_err(|failure| failure.at(path))
 }
 
-async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(SubtreeId, Epoch), Failure> {
+async fn split_by(session: &Session, client: &Client, path: &Path) -> Result<(SubtreeId, Epoch)> {
     if root_at(client, path).await.is_ok() {
         return Err(Error::new(Reason::InvalidRequest, "this is the root of a subtree already").into());
     }
@@ -78,7 +78,7 @@ pub fn in_snapshot() -> Failure {
 ///
 /// # Errors
 /// The subtree is unknown, has no parent, has children, or its parent has another owner.
-pub async fn merge(session: &Session, subtree: SubtreeId) -> Result<Epoch, Failure> {
+pub async fn merge(session: &Session, subtree: SubtreeId) -> Result<Epoch> {
     let net = session.net()?;
     Ok(session.admin()?.merge_subtree(&net, subtree, session.call_limit(), BACKOFF, is_temporary).await?)
 }
@@ -95,7 +95,7 @@ pub async fn update_paths(client: &Client, listed: impl Iterator<Item = (Subtree
 }
 
 /// Resolves symlinks and `..` in a path.
-pub async fn without_links(client: &Client, path: &Path) -> Result<PathBuf, Failure> {
+pub async fn without_links(client: &Client, path: &Path) -> Result<PathBuf> {
     let parts = |path: &Path| -> Vec<OsString> {
         path.components().map(|component| component.as_os_str().to_owned()).collect()
     };

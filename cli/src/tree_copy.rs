@@ -7,10 +7,11 @@ use std::rc::Rc;
 use pando_client::internal::copy::Pieces;
 use pando_client::{Dir, FileKind, Metadata, ReadDirOptions};
 use pando_rpc::ParallelWalk;
+use smart_default::SmartDefault;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::attributes::Attributes;
-use crate::failure::{Failure, Failures, UNREACHABLE, print_note};
+use crate::failure::{Failure, Failures, Result, UNREACHABLE, print_note};
 use crate::progress::Progress;
 
 /// Largest number of files and directories that are under way.
@@ -27,6 +28,7 @@ pub const MAX_PARALLEL_CHUNKS: usize = 8;
 pub const CHUNKS: Pieces = Pieces { bytes: CHUNK_BYTES, parallel: MAX_PARALLEL_CHUNKS };
 
 /// The content of a directory that is still to copy.
+#[derive(SmartDefault)]
 pub struct Listing<E> {
     pub directories: Vec<E>,
     /// Files, symlinks, and everything else.
@@ -36,25 +38,19 @@ pub struct Listing<E> {
     pub attributes: Option<(PathBuf, Attributes)>,
 }
 
-impl<E> Default for Listing<E> {
-    fn default() -> Self {
-        Self { directories: Vec::new(), files: Vec::new(), attributes: None }
-    }
-}
-
 /// A recursive copy in one direction.
 pub trait TreeCopy {
     /// An entry of a directory.
     type Entry;
 
     /// Creates the copy of a directory, and lists the directory.
-    async fn directory(&self, entry: Self::Entry) -> Result<Listing<Self::Entry>, Failure>;
+    async fn directory(&self, entry: Self::Entry) -> Result<Listing<Self::Entry>>;
 
     /// Copies an entry that is not a directory.
-    async fn file(&self, entry: Self::Entry) -> Result<(), Failure>;
+    async fn file(&self, entry: Self::Entry) -> Result<()>;
 
     /// Sets the attributes of a directory's copy. Everything in the directory was copied before.
-    async fn set_attributes(&self, copy: PathBuf, attributes: Attributes) -> Result<(), Failure>;
+    async fn set_attributes(&self, copy: PathBuf, attributes: Attributes) -> Result<()>;
 }
 
 /// The copy of a directory whose content is not complete. Each entry that is still to copy holds a reference, and so
@@ -98,7 +94,7 @@ impl Report {
     }
 
     /// Takes the outcome for one file. Returns `Err` if the command has to stop.
-    pub(crate) fn note(&self, outcome: Result<(), Failure>) -> Result<(), Failure> {
+    pub(crate) fn note(&self, outcome: Result<()>) -> Result<()> {
         match outcome {
             Err(failure) if self.keep_going => self.warn(failure),
             outcome => outcome,
@@ -106,14 +102,14 @@ impl Report {
     }
 
     /// Prints an error after which the command continues. Returns `Err` if it cannot, as without a cluster.
-    pub(crate) fn warn(&self, failure: Failure) -> Result<(), Failure> {
+    pub(crate) fn warn(&self, failure: Failure) -> Result<()> {
         let mut outcome = Ok(());
         self.progress.print(|| outcome = self.failures.borrow_mut().note(Err(failure)));
         outcome
     }
 
     /// Ends the command. If `outcome` is an error, `what` was done before is printed: `copied` or `removed`.
-    pub fn finish(&self, what: &str, outcome: Result<(), Failure>) -> Result<(), Failure> {
+    pub fn finish(&self, what: &str, outcome: Result<()>) -> Result<()> {
         self.progress.clear();
         let outcome = outcome.and_then(|()| self.failures.take().finish());
         let (files, bytes) = self.progress.done();
@@ -146,7 +142,7 @@ impl<E> Pending<E> {
 
 /// Ends the copy of one entry of `parent`. If it was the last one, the directory gets its attributes, and has itself
 /// ended in its parent. After an error, the directories above still get theirs.
-async fn end_entry<C: TreeCopy>(copy: &C, mut parent: Parent, report: &Report) -> Result<(), Failure> {
+async fn end_entry<C: TreeCopy>(copy: &C, mut parent: Parent, report: &Report) -> Result<()> {
     let mut outcome = Ok(());
     while let Some(directory) = parent.and_then(Rc::into_inner) {
         let set = copy.set_attributes(directory.copy, directory.attributes).await;
@@ -158,7 +154,7 @@ async fn end_entry<C: TreeCopy>(copy: &C, mut parent: Parent, report: &Report) -
 
 /// Copies everything in `found`. Each directory is created before its content, and gets its attributes after it. After an
 /// error that stops the copy, the files under way are finished, so that the report is right.
-pub async fn copy_all<C: TreeCopy>(copy: &C, found: Listing<C::Entry>, report: &Report) -> Result<(), Failure> {
+pub async fn copy_all<C: TreeCopy>(copy: &C, found: Listing<C::Entry>, report: &Report) -> Result<()> {
     let step = |((entry, parent), is_directory): ((C::Entry, Parent), bool)| async move {
         let listed = if is_directory {
             copy.directory(entry).await

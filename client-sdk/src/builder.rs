@@ -85,9 +85,8 @@ impl ClientBuilder {
 
     /// Sets the permission bits that new files and directories do not get, unless the call names a mode or their directory
     /// has a default ACL. The default is the umask that this process has when the builder is created.
-    pub fn umask(mut self, umask: u32) -> Self {
-        self.umask = umask & PERMISSION_BITS;
-        self
+    pub fn umask(self, umask: u32) -> Self {
+        Self { umask: umask & PERMISSION_BITS, ..self }
     }
 
     /// Makes the client act as root with the umask 022, whoever runs the program.
@@ -97,49 +96,42 @@ impl ClientBuilder {
 
     /// Names the file with the credential for a secured cluster. The client then connects only with TLS. It reads the file
     /// again for new connections, so a renewal needs no restart.
-    pub fn credential(mut self, path: impl Into<PathBuf>) -> Self {
-        self.credential = Some(path.into());
-        self
+    pub fn credential(self, path: impl Into<PathBuf>) -> Self {
+        Self { credential: Some(path.into()), ..self }
     }
 
     /// Sets the longest time that a call may take, with its retries. The default is 30 s.
-    pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
-        self
+    pub fn deadline(self, deadline: Duration) -> Self {
+        Self { deadline, ..self }
     }
 
     /// Sets the longest time to look for a mon that answers. The default is the deadline.
-    pub fn connect_limit(mut self, limit: Duration) -> Self {
-        self.connect_limit = Some(limit);
-        self
+    pub fn connect_limit(self, limit: Duration) -> Self {
+        Self { connect_limit: Some(limit), ..self }
     }
 
     /// Sets the description that the list of sessions shows for this client.
-    pub fn description(mut self, description: impl Into<String>) -> Self {
-        self.description = description.into();
-        self
+    pub fn description(self, description: impl Into<String>) -> Self {
+        Self { description: description.into(), ..self }
     }
 
     /// Tells the cluster that this client serves a directory to other programs, as a mount does. The driver for Kubernetes
     /// deletes no volume while it is mounted.
-    pub fn mounted_path(mut self, dir: impl AsRef<Path>) -> Self {
-        self.mounted_path = Path::new("/").join(dir);
-        self
+    pub fn mounted_path(self, dir: impl AsRef<Path>) -> Self {
+        Self { mounted_path: Path::new("/").join(dir), ..self }
     }
 
     /// Follows a cluster map without the sessions of other clients. The client then gets no message when others start or
     /// end, which matters with thousands of them. [`Client::map`] shows only what the client itself needs; ask
     /// [`Client::session_has_ended`] about other sessions.
-    pub fn reduced_map(mut self, is_reduced: bool) -> Self {
-        self.wants_reduced_map = is_reduced;
-        self
+    pub fn reduced_map(self, is_reduced: bool) -> Self {
+        Self { wants_reduced_map: is_reduced, ..self }
     }
 
     /// Lets up to so many threads of the client carry its reads and writes from 256 KiB on, each with its own connections.
     /// The OSDs then use further threads too. The default is 0, and more than 64 count as 64.
-    pub fn data_threads(mut self, count: usize) -> Self {
-        self.data_threads = count;
-        self
+    pub fn data_threads(self, count: usize) -> Self {
+        Self { data_threads: count, ..self }
     }
 
     /// Keeps the contents that the client reads in a local directory, which other processes may share. Reads by path use
@@ -161,21 +153,18 @@ impl ClientBuilder {
     /// Keeps the records with which another process can continue the session, and continues the one that they name (R139).
     /// Only mounts use this call, and it may change in any release.
     #[doc(hidden)]
-    pub fn crash_records(mut self, crash_records: CrashRecords) -> Self {
-        self.crash_records = crash_records;
-        self
+    pub fn crash_records(self, crash_records: CrashRecords) -> Self {
+        Self { crash_records, ..self }
     }
 
     /// Replaces TCP by another network, for simulations.
-    pub fn net(mut self, net: Arc<dyn Net>) -> Self {
-        self.net = net;
-        self
+    pub fn net(self, net: Arc<dyn Net>) -> Self {
+        Self { net, ..self }
     }
 
     /// Replaces the clock of the machine, for simulations.
-    pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
-        self.clock = clock;
-        self
+    pub fn clock(self, clock: Arc<dyn Clock>) -> Self {
+        Self { clock, ..self }
     }
 
     /// Registers a session with the mons. Then follows the cluster map and keeps the session alive in the background.

@@ -174,7 +174,7 @@ impl Client {
     pub(crate) fn require(&self, feature: Feature) -> Result<()> {
         let refusal =
             || Error::with_message(Errno::EOPNOTSUPP, "a daemon is too old for this: upgrade all daemons first");
-        self.map().supports(feature).then_some(()).ok_or_else(refusal)
+        self.map().supports(feature).ok_or_else(refusal)
     }
 
     pub(crate) fn session(&self) -> &Arc<Session> {

@@ -1,6 +1,5 @@
 //! [`Error`]: a POSIX errno with the path and advice.
 
-use std::fmt;
 use std::io;
 use std::time::Duration;
 
@@ -11,7 +10,9 @@ use pando_proto::{Errno, Reason};
 /// An [`io::Error`] has either an errno or a text. `?` and `into()` create one with the errno, as [`std::fs`] does:
 /// then [`raw_os_error`](io::Error::raw_os_error) works, but path and message are lost.
 /// [`into_io_with_message`](Self::into_io_with_message) keeps path and message, but not the errno.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug, derive_more::Display, derive_more::From)]
+#[debug("{_0}")]
+#[from(pando_proto::Error)]
 pub struct Error(Box<pando_proto::Error>);
 
 /// Result of a call of this library.
@@ -147,25 +148,6 @@ fn local_number(errno: Errno) -> i32 {
 
 impl std::error::Error for Error {}
 
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// Prints the text of [`Display`](fmt::Display), because `unwrap` and a `main` that returns errors use `Debug`.
-impl fmt::Debug for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
-    }
-}
-
-impl From<pando_proto::Error> for Error {
-    fn from(error: pando_proto::Error) -> Self {
-        Self(Box::new(error))
-    }
-}
-
 impl From<Error> for pando_proto::Error {
     fn from(error: Error) -> Self {
         *error.0
@@ -175,6 +157,18 @@ impl From<Error> for pando_proto::Error {
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         Self::from_raw_os_error(error.raw_os_error())
+    }
+}
+
+/// A filter for the errors that a caller expects.
+pub trait NoneIf<T> {
+    /// Returns `None` instead of an error with one of these numbers.
+    fn none_if(self, errnos: &[Errno]) -> Result<Option<T>>;
+}
+
+impl<T> NoneIf<T> for Result<T> {
+    fn none_if(self, errnos: &[Errno]) -> Result<Option<T>> {
+        self.map(Some).or_else(|error| if errnos.contains(&error.errno()) { Ok(None) } else { Err(error) })
     }
 }
 

@@ -12,11 +12,13 @@ use tokio::sync::Semaphore;
 pub use self::node::Node;
 pub use crate::builder::parse_posix_user;
 pub use crate::cache::{Author, Inheritance, InheritedFile, LostChanges, as_author};
+pub use crate::error::NoneIf;
 pub use crate::file::compare::{data_ranges, have_same_bytes};
 pub use crate::identity::{SERVICE_UMASK, is_refusal_of_user, masked, process_user};
 pub use crate::replace::abandoned_temporaries;
 pub use crate::snapshots::{giving_way, guarding_links, promote_guarded};
 pub use crate::trash::{RemovalPurpose, set as set_trash};
+pub use crate::types::from_nanos;
 use crate::{Client, File, FileKind, Metadata, PutOptions, Result, SnapshotCache, SnapshotPath};
 
 /// The one way to copy a file (R155).

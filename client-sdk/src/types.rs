@@ -170,7 +170,8 @@ impl Metadata {
     }
 }
 
-pub(crate) fn from_nanos(nanos: i64) -> SystemTime {
+/// Converts the nanoseconds since 1970 that messages and records contain.
+pub fn from_nanos(nanos: i64) -> SystemTime {
     let distance = Duration::from_nanos(nanos.unsigned_abs());
     if nanos < 0 { UNIX_EPOCH - distance } else { UNIX_EPOCH + distance }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use pando_client::internal::NoneIf;
 use pando_client::{Errno, Reason};
 use pando_cluster_map::subtree_limit::is_lack_of_subtrees;
 use parking_lot::Mutex;
@@ -90,8 +91,5 @@ pub fn status_of(error: pando_client::Error) -> Status {
 
 /// Turns the error for a missing file or attribute into `None`.
 pub fn if_present<T>(outcome: pando_client::Result<T>) -> Result<Option<T>> {
-    match outcome {
-        Err(error) if matches!(error.errno(), Errno::ENOENT | Errno::ENODATA) => Ok(None),
-        outcome => outcome.map(Some).map_err(status_of),
-    }
+    outcome.none_if(&[Errno::ENOENT, Errno::ENODATA]).map_err(status_of)
 }

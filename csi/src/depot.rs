@@ -16,6 +16,7 @@ use pando_fuse::{KeptMount, Link, Listener};
 use parking_lot::Mutex;
 use rustix::net::SocketAddrUnix;
 use serde::{Deserialize, Serialize};
+use tempfile::TempPath;
 
 use crate::proto;
 
@@ -63,7 +64,7 @@ pub enum Message {
 pub struct Depot {
     role: Role,
     /// The path of this depot's socket: that of the mounter, with a random extension.
-    socket: PathBuf,
+    socket: TempPath,
     /// The mounts by their directories.
     mounts: Mutex<BTreeMap<String, (Staged, Arc<KeptMount>)>>,
 }
@@ -79,7 +80,7 @@ impl Depot {
         };
         let listener =
             bind().inspect_err(|error| tracing::warn!(%error, ?socket, "mounts may stop with their mounter")).ok();
-        let depot = Arc::new(Self { role, socket, mounts: Mutex::default() });
+        let depot = Arc::new(Self { role, socket: TempPath::try_from_path(socket)?, mounts: Mutex::default() });
         let weak = Arc::downgrade(&depot);
         tokio::spawn(async move {
             loop {
@@ -124,7 +125,7 @@ impl Depot {
         let sockets =
             entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_socket())).map(|entry| entry.path());
         let is_peer = |path: &PathBuf| {
-            *path != self.socket && path.file_stem() == self.socket.file_stem() && path.extension().is_some()
+            *path != *self.socket && path.file_stem() == self.socket.file_stem() && path.extension().is_some()
         };
         let connect = |path: PathBuf| {
             let link = Link::connect(&SocketAddrUnix::new(&path).ok()?);
@@ -159,11 +160,5 @@ impl Depot {
         };
         let both = futures_util::future::try_join(giving, taking);
         tokio::time::timeout(EXCHANGE_TIMEOUT, both).await.ok()?.ok().map(|((), role)| role)
-    }
-}
-
-impl Drop for Depot {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.socket);
     }
 }

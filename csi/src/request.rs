@@ -40,7 +40,7 @@ pub fn check_name(name: &str) -> Result<()> {
     let rules =
         format!("use 1 to {MAX_NAME_BYTES} bytes, without `/`, `..`, control characters, or a `.` at the start");
     let refusal = || Status::invalid_argument(format!("{name:?} is no name for a volume or snapshot: {rules}"));
-    is_name(name).then_some(()).ok_or_else(refusal)
+    is_name(name).ok_or_else(refusal)
 }
 
 /// Checks the id of a volume, which is the path of its directory. Each directory has just one id.

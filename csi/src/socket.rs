@@ -2,9 +2,10 @@
 
 use std::io;
 use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use futures_util::TryStreamExt as _;
+use tempfile::TempPath;
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::service::Routes;
@@ -16,8 +17,8 @@ pub fn is_served(path: &Path) -> bool {
 
 /// A listening socket. A drop removes its file, which tells kubelet that a plugin is gone.
 pub struct Socket {
-    path: PathBuf,
-    listener: Option<UnixListener>,
+    listener: UnixListener,
+    path: TempPath,
 }
 
 impl Socket {
@@ -38,23 +39,13 @@ impl Socket {
         path.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(explain)?;
         let listener = UnixListener::bind(path).map_err(explain)?;
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600)).map_err(explain)?;
-        Ok(Self { path: path.to_owned(), listener: Some(listener) })
+        Ok(Self { listener, path: TempPath::try_from_path(path)? })
     }
 
     /// Serves until the future is dropped.
-    pub async fn serve(mut self, routes: Routes) -> io::Result<()> {
-        let Some(listener) = self.listener.take() else { return Ok(()) };
+    pub async fn serve(self, routes: Routes) -> io::Result<()> {
         tracing::info!(socket = %self.path.display(), "serving");
-        let server = tonic::transport::Server::builder();
-        server
-            .serve_with_incoming(routes, UnixListenerStream::new(listener).map_ok(crate::authority::repaired))
-            .await
-            .map_err(io::Error::other)
-    }
-}
-
-impl Drop for Socket {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.path);
+        let incoming = UnixListenerStream::new(self.listener).map_ok(crate::authority::repaired);
+        tonic::transport::Server::builder().serve_with_incoming(routes, incoming).await.map_err(io::Error::other)
     }
 }

@@ -12,8 +12,8 @@ use pando_proto::mds::{
 };
 
 use crate::args::TreeArgs;
-use crate::error::JobError;
 use crate::error::text_of;
+use crate::error::{JobError, Result};
 use crate::report::Report;
 use crate::room::{Need, Room};
 
@@ -25,6 +25,7 @@ const RENEWALS_PER_LIFETIME: u32 = 4;
 const NEWEST_PROMOTED: u32 = 0;
 
 /// The tree that a job starts from.
+#[derive(Default)]
 pub struct Base {
     /// The base or the fallback, as the user has named it.
     pub path: PathBuf,
@@ -110,19 +111,12 @@ fn refusal_at(path: &Path, errno: Errno, text: &str) -> Error {
     pando_proto::Error::explained(errno, text.to_owned()).at(path.as_os_str().as_encoded_bytes()).into()
 }
 
-async fn open(client: &Client, args: &TreeArgs, report: &dyn Report, path: &Path) -> Result<Base, JobError> {
+async fn open(client: &Client, args: &TreeArgs, report: &dyn Report, path: &Path) -> Result<Base> {
     let found = client.metadata(path).await?;
     if !found.is_dir() {
         return Err(JobError::Usage(format!("{}: the base is not a directory: name one", text_of(path))));
     }
-    let base = Base {
-        path: path.to_owned(),
-        source: Some(path.to_owned()),
-        held: None,
-        refusal: None,
-        is_fallback: false,
-        gives_way: false,
-    };
+    let base = Base { path: path.to_owned(), source: Some(path.to_owned()), ..Base::default() };
     if found.is_in_snapshot() {
         let text = "a snapshot cannot be changed: name the live directory, or leave --promote out";
         return Ok(Base { refusal: Some(refusal_at(path, Errno::EROFS, text)), ..base });
@@ -136,8 +130,8 @@ async fn open(client: &Client, args: &TreeArgs, report: &dyn Report, path: &Path
 
 /// Returns the base, or else the first fallback that exists, and that has a state for this user. With `--best-effort`, an
 /// empty tree is the last fallback.
-pub async fn choose(client: &Client, args: &TreeArgs, report: &dyn Report) -> Result<Base, JobError> {
-    let errno = |chosen: &Result<Base, JobError>| chosen.as_ref().err().and_then(JobError::errno);
+pub async fn choose(client: &Client, args: &TreeArgs, report: &dyn Report) -> Result<Base> {
+    let errno = |chosen: &Result<Base>| chosen.as_ref().err().and_then(JobError::errno);
     let mut chosen = open(client, args, report, &args.base).await;
     // A promotion creates only a base that is missing.
     let refusal = (errno(&chosen) == Some(Errno::ENODATA)).then(|| {
@@ -151,14 +145,7 @@ pub async fn choose(client: &Client, args: &TreeArgs, report: &dyn Report) -> Re
         }
     }
     if args.best_effort && matches!(errno(&chosen), Some(Errno::ENOENT | Errno::ENODATA)) {
-        return Ok(Base {
-            path: args.base.clone(),
-            source: None,
-            held: None,
-            refusal,
-            is_fallback: true,
-            gives_way: false,
-        });
+        return Ok(Base { path: args.base.clone(), refusal, is_fallback: true, ..Base::default() });
     }
     let cure = "a base is a directory in the cluster, which `pando mkdir -p` creates";
     chosen.map_err(|failure| failure.hint(Errno::ENOENT, cure))

@@ -6,11 +6,11 @@ use pando_client::{Client, CloneOptions, Errno};
 use pando_grammar::duration;
 
 use crate::args::TreeArgs;
-use crate::error::JobError;
+use crate::error::{JobError, Result};
 use crate::place::{MAX_NAMES, Place};
 
 /// Returns the place for the clone of a job.
-pub async fn find_place(client: &Client, args: &TreeArgs, has_credential: bool) -> Result<Place, JobError> {
+pub async fn find_place(client: &Client, args: &TreeArgs, has_credential: bool) -> Result<Place> {
     let mut place = Place::of(args, client.id().0)?;
     place.has_rights = has_credential;
     if let Some(parent) = &args.parent {

@@ -5,6 +5,9 @@ use std::path::Path;
 use pando_fuse::MountError;
 use pando_proto::{Errno, shown};
 
+/// A result whose error is usually a [`JobError`].
+pub(crate) type Result<T, E = JobError> = std::result::Result<T, E>;
+
 /// The reason why a job has failed.
 #[derive(Clone, Debug)]
 pub enum JobError {

@@ -18,8 +18,8 @@ use rustix::process::{getegid, geteuid};
 use crate::args::TreeArgs;
 use crate::clone::{self, lost};
 use crate::ending::{Finish, Setback, UNPROMOTED_TIME, is_over_quota, is_passing};
-use crate::error::JobError;
 use crate::error::text_of;
+use crate::error::{JobError, Result};
 use crate::origin::Origin;
 use crate::place::living_dir;
 use crate::report::{Report, Summary};
@@ -78,7 +78,7 @@ async fn end_session(client: Client) {
 }
 
 /// Chooses the base, and fetches its names.
-async fn load<'a>(client: Client, start: &Start<'a>) -> Result<(Origin<'a>, LoadedJob), JobError> {
+async fn load<'a>(client: Client, start: &Start<'a>) -> Result<(Origin<'a>, LoadedJob)> {
     let Start { args, report, .. } = *start;
     let base = base::choose(&client, args, report).await?;
     let place = match clone::find_place(&client, args, start.has_credential).await {
@@ -115,7 +115,7 @@ impl<'a> Job<'a> {
         start: Start<'a>,
         promotes: bool,
         connect: impl AsyncFnOnce(&JobDiskCache) -> Result<Client, pando_proto::Error>,
-    ) -> Result<Self, JobError> {
+    ) -> Result<Self> {
         let Start { args, report, .. } = start;
         nesting::check_fallbacks(args)?;
         let disk_cache = JobDiskCache::open(start.options, start.at).await;
@@ -160,23 +160,17 @@ impl<'a> Job<'a> {
     }
 
     /// Mounts the tree. In the table of mounts, its source ends with `tag`.
-    pub async fn mount(
-        &self,
-        at: &Path,
-        tag: &str,
-        audience: Audience,
-        options: &MountOptions,
-    ) -> Result<JobMount, JobError> {
+    pub async fn mount(&self, at: &Path, tag: &str, audience: Audience, options: &MountOptions) -> Result<JobMount> {
         let mounted = self.tree.mount(at, &format!("{}{tag}", self.shown_source), audience, options).await;
         mounted.map_err(|error| JobError::of_mount(error, &self.args.base))
     }
 
-    fn origin(&self) -> Result<&Origin<'a>, JobError> {
+    fn origin(&self) -> Result<&Origin<'a>> {
         self.origin.as_ref().map_err(|cause| JobError::Local(format!("the job has started without its base: {cause}")))
     }
 
     /// Fails if the cluster would refuse to promote or to keep even an unchanged tree.
-    async fn check_wish(&self, finish: &Finish) -> Result<(), JobError> {
+    async fn check_wish(&self, finish: &Finish) -> Result<()> {
         if finish.promotes {
             self.origin()?.check_promotion().await?;
         } else if finish.needs_clone() {
@@ -191,7 +185,7 @@ impl<'a> Job<'a> {
     }
 
     /// Fails if the job has lost its base, or a change.
-    pub fn check_base(&self) -> Result<(), JobError> {
+    pub fn check_base(&self) -> Result<()> {
         if let Some(error) = self.tree.failure() {
             return Err(lost(self.args, error));
         }
@@ -201,7 +195,7 @@ impl<'a> Job<'a> {
     }
 
     /// Ends all changes, promotes or keeps the tree, stores the prefetch file, and prints the summary.
-    pub async fn finish(&self, finish: &Finish) -> Result<(), JobError> {
+    pub async fn finish(&self, finish: &Finish) -> Result<()> {
         self.tree.freeze();
         let is_stored = self.stored.get().is_some_and(|(changes, _)| changes == self.tree.change_count());
         let stored = if is_stored { Ok(()) } else { self.store(finish).await };
@@ -257,7 +251,7 @@ impl<'a> Job<'a> {
 
     /// Gives a new clone the changes, if the tree is promoted or kept. [`finish`](Self::finish) repeats this only
     /// after further changes. If a quota lacks room, prefetch files give way (R161), and then the bases of branches (R179).
-    pub async fn store(&self, finish: &Finish) -> Result<(), JobError> {
+    pub async fn store(&self, finish: &Finish) -> Result<()> {
         let mut discarded = Vec::new();
         let mut attempt = 1;
         loop {
@@ -274,7 +268,7 @@ impl<'a> Job<'a> {
         }
     }
 
-    async fn store_once(&self, finish: &Finish) -> Result<(), JobError> {
+    async fn store_once(&self, finish: &Finish) -> Result<()> {
         self.discard_clone();
         self.check_base()?;
         if !finish.needs_clone() {
@@ -294,7 +288,7 @@ impl<'a> Job<'a> {
     }
 
     /// Keeps the changes of a tree that nobody has closed, and ends all further ones. After a failure, the tree stays usable.
-    pub async fn keep_abandoned(&self) -> Result<(), JobError> {
+    pub async fn keep_abandoned(&self) -> Result<()> {
         if self.tree.freeze_if_unchanged(0) {
             return Ok(());
         }

@@ -268,10 +268,8 @@ impl LoadedJob {
                 "on the local disk: free space in TMPDIR or in the directory of `cache_dir`, or name another one",
             );
         }
-        state
-            .tree
-            .has_lacked_nodes()
-            .then_some("at its limit for new files: raise `-o cache_bytes`, of which each KiB allows one")
+        let text = "at its limit for new files: raise `-o cache_bytes`, of which each KiB allows one";
+        state.tree.has_lacked_nodes().then_some(text)
     }
 
     /// Lets all further changes fail.

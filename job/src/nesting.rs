@@ -4,13 +4,14 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use pando_client::internal::NoneIf;
 use pando_client::{Client, CloneEnd, Errno, Error};
 
 use crate::args::TreeArgs;
 use crate::base::renew_once;
-use crate::error::JobError;
 use crate::error::text_of;
+use crate::error::{JobError, Result};
 use crate::place::living_dir;
 
 /// The directories that are asked for their snapshots at the same time.
@@ -23,7 +24,7 @@ fn refusal(outer: &Path, inner: &Path, further_cure: &str) -> JobError {
 }
 
 /// Refuses a base that contains one of its fallbacks, or lies in one.
-pub fn check_fallbacks(args: &TreeArgs) -> Result<(), JobError> {
+pub fn check_fallbacks(args: &TreeArgs) -> Result<()> {
     let base = living_dir(&args.base);
     for fallback in args.fallbacks.iter().map(|path| living_dir(path)) {
         let (outer, inner) = if base.starts_with(&fallback) { (&fallback, &base) } else { (&base, &fallback) };
@@ -36,20 +37,13 @@ pub fn check_fallbacks(args: &TreeArgs) -> Result<(), JobError> {
 
 /// Treats a directory that this user cannot ask about, or that the cluster is removing, as one that is no base.
 fn or_no_base<T: Default>(answer: Result<T, Error>) -> Result<T, Error> {
-    answer.or_else(|error| match error.errno() {
-        Errno::ENOENT
-        | Errno::ENOTDIR
-        | Errno::EINVAL
-        | Errno::EACCES
-        | Errno::EPERM
-        | Errno::EROFS
-        | Errno::ESTALE => Ok(T::default()),
-        _ => Err(error),
-    })
+    let errnos =
+        [Errno::ENOENT, Errno::ENOTDIR, Errno::EINVAL, Errno::EACCES, Errno::EPERM, Errno::EROFS, Errno::ESTALE];
+    Ok(answer.none_if(&errnos)?.unwrap_or_default())
 }
 
 /// Refuses two nested directories if jobs have started from `other`, which is one of them.
-async fn check_unused(client: &Client, other: &Path, outer: &Path, inner: &Path) -> Result<(), JobError> {
+async fn check_unused(client: &Client, other: &Path, outer: &Path, inner: &Path) -> Result<()> {
     let snapshots = or_no_base(client.snapshots(other).await.map(|list| list.snapshots))?;
     let Some(found) = snapshots.iter().find(|snapshot| pando_client::internal::is_for_jobs(snapshot)) else {
         return Ok(());
@@ -59,7 +53,7 @@ async fn check_unused(client: &Client, other: &Path, outer: &Path, inner: &Path)
 }
 
 /// Refuses to create a base inside another one. A directory that has a fallback in it is none, even if a job has run there.
-pub async fn check_new(client: &Client, args: &TreeArgs) -> Result<(), JobError> {
+pub async fn check_new(client: &Client, args: &TreeArgs) -> Result<()> {
     let base = living_dir(&args.base);
     let has_fallback = |dir: &Path| args.fallbacks.iter().any(|fallback| living_dir(fallback).starts_with(dir));
     for above in base.ancestors().skip(1).take_while(|above| !has_fallback(above)) {
@@ -73,7 +67,7 @@ pub async fn check_new(client: &Client, args: &TreeArgs) -> Result<(), JobError>
 }
 
 /// Refuses to replace a base that contains another one. Only the root of a subtree has snapshots.
-pub async fn check_replaced(client: &Client, base: &Path) -> Result<(), JobError> {
+pub async fn check_replaced(client: &Client, base: &Path) -> Result<()> {
     let ino = client.metadata(base).await?.ino();
     let map = client.map();
     let top = map.subtrees.iter().find(|(_, subtree)| subtree.root.0 == ino).map(|(id, _)| *id);
@@ -83,10 +77,7 @@ pub async fn check_replaced(client: &Client, base: &Path) -> Result<(), JobError
         check_unused(client, inner, &living_dir(base), inner).await
     };
     let below = map.with_descendants(top).into_iter().filter(|id| Some(*id) != top);
-    let mut checks = stream::iter(below).map(check).buffered(PARALLEL_DIRS);
-    while let Some(checked) = checks.next().await {
-        checked?;
-    }
+    stream::iter(below).map(check).buffered(PARALLEL_DIRS).try_collect::<()>().await?;
     for clone in client.clones(base).await? {
         if matches!(clone.end, CloneEnd::At(_))
             && or_no_base(client.metadata(&clone.path).await.map(|found| found.ino() != ino))?

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::args::TreeArgs;
 use crate::base::{Base, renew_once};
 use crate::clone::{self, lost};
-use crate::error::{JobError, text_of};
+use crate::error::{JobError, Result, text_of};
 use crate::nesting;
 use crate::place::Place;
 use crate::report::Report;
@@ -36,7 +36,7 @@ pub struct Origin<'a> {
 
 impl Origin<'_> {
     /// Returns the place of the clone, if the user may create one there.
-    pub async fn usable_place(&self) -> Result<&Place, JobError> {
+    pub async fn usable_place(&self) -> Result<&Place> {
         let place = self.place.as_ref().map_err(|text| JobError::Usage(text.clone()))?;
         let allowed = self.client.access(&place.parent, MAY_CREATE).await;
         allowed
@@ -45,7 +45,7 @@ impl Origin<'_> {
     }
 
     /// Fails if the cluster would refuse the promotion even of an unchanged tree.
-    pub async fn check_promotion(&self) -> Result<(), JobError> {
+    pub async fn check_promotion(&self) -> Result<()> {
         // A user may have put a symlink in the place of the base.
         if self.client.refusing_symlinks()?.metadata(&self.args.base).await.is_err_and(|it| it.errno() == Errno::ELOOP)
         {
@@ -81,7 +81,7 @@ impl Origin<'_> {
     }
 
     /// Makes a clone of the tree that the job has started from. It ends with the session.
-    pub async fn make_clone(&self) -> Result<PathBuf, JobError> {
+    pub async fn make_clone(&self) -> Result<PathBuf> {
         let place = self.place.as_ref().map_err(|text| JobError::Usage(text.clone()))?;
         // A clone that lacks changes is of use to nobody.
         let lifetime = Some(CloneLifetime::AfterSession(Duration::ZERO));
@@ -94,7 +94,7 @@ impl Origin<'_> {
     }
 
     /// Gives that clone the changes of the job.
-    pub async fn store(&self, tree: &LoadedJob, clone: &Path) -> Result<Stored, JobError> {
+    pub async fn store(&self, tree: &LoadedJob, clone: &Path) -> Result<Stored> {
         tree.store_in(&self.client, clone).await.map_err(|error| {
             let text = format!("the job's tree could not be stored: {}", error.message());
             self.explain(error).saying(text)
@@ -115,7 +115,7 @@ impl Origin<'_> {
     }
 
     /// Puts a clone in the place of the base. Fails with ECANCELED if the base has changed.
-    pub async fn promote(&self, clone: &Path) -> Result<(), JobError> {
+    pub async fn promote(&self, clone: &Path) -> Result<()> {
         let base = &self.args.base;
         let promoted = if let Some(since) = &self.base.held
             && !self.base.is_fallback

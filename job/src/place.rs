@@ -13,7 +13,7 @@ use pando_proto::JOBS_PREFIX;
 use pando_proto::snapshots::DIRECTORY;
 
 use crate::args::TreeArgs;
-use crate::error::JobError;
+use crate::error::{JobError, Result};
 
 /// The bytes of the base's name that the name of the clone has.
 const MAX_NAME_PART: usize = 200;
@@ -48,7 +48,7 @@ pub struct Place {
 
 impl Place {
     /// Returns the place beside the base, beside the directory that has the snapshot, or in the directory of `--in`.
-    pub fn of(args: &TreeArgs, session: u64) -> Result<Self, JobError> {
+    pub fn of(args: &TreeArgs, session: u64) -> Result<Self> {
         let base = Path::new("/").join(&args.base);
         let living = living_dir(&base);
         let parent = args.parent.as_deref().map(|dir| Path::new("/").join(dir));

@@ -234,10 +234,8 @@ impl Room<'_> {
         }
         let dir = Node::at(self.client, dir)?;
         let (caller, target) = dir.caller_and_target();
-        match dir
-            .request(Op::ListClones(ListClonesRequest { caller, target: Some(target), after, kind: kind.into() }))
-            .await
-        {
+        let request = ListClonesRequest { caller, target: Some(target), after, kind: kind.into() };
+        match dir.request(Op::ListClones(request)).await {
             Ok(Answer::ListClones(page)) => Ok(page),
             Err(error) if error.is_retryable() => Err(error),
             _ => Ok(ListClonesResponse::default()),

@@ -9,8 +9,8 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::error::JobError;
 use crate::error::text_of;
+use crate::error::{JobError, Result};
 use crate::report::Report;
 
 /// The time between two attempts, and the time after which a job says that it waits.
@@ -25,7 +25,7 @@ pub struct Turn {
 
 impl Turn {
     /// Waits until no other job has the turn for an absolute path.
-    pub async fn take(at: &Path, max_wait: Duration, report: &dyn Report) -> Result<Self, JobError> {
+    pub async fn take(at: &Path, max_wait: Duration, report: &dyn Report) -> Result<Self> {
         let name = format!("\0pando-job-at-{:032x}", xxh3_128(at.as_os_str().as_encoded_bytes()));
         let began = Instant::now();
         let mut has_told = false;

@@ -101,9 +101,7 @@ fn run<Fut: Future<Output = Started>>(
                     }
                 }
             }
-            Err(error) => {
-                let _ = ready.send(Err(error));
-            }
+            Err(error) => drop(ready.send(Err(error))),
         }
     });
     runtime.shutdown_background();

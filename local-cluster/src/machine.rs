@@ -4,19 +4,16 @@ use std::sync::Arc;
 
 use pando_osd::engine::Engine;
 use pando_rpc::{Clock, SystemClock};
+use smart_default::SmartDefault;
 
 /// The clock and the disks of a cluster. The default is the real machine.
+#[derive(SmartDefault)]
 pub struct Machine {
     /// The clock of all daemons.
+    #[default(Arc::new(SystemClock))]
     pub clock: Arc<dyn Clock>,
     /// The engines of the first OSDs. The others open their directories.
     pub disks: Vec<Arc<dyn Engine>>,
-}
-
-impl Default for Machine {
-    fn default() -> Self {
-        Self { clock: Arc::new(SystemClock), disks: Vec::new() }
-    }
 }
 
 #[cfg(feature = "internal")]

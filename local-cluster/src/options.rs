@@ -6,6 +6,7 @@ use pando_cluster_map::{Store, settings};
 use pando_grammar::http::HttpOptions;
 use pando_osd::engine::EngineKind;
 use pando_proto::{Error, Reason};
+use smart_default::SmartDefault;
 
 /// Smallest cache budget of a rank. With less, the records of a single operation may not fit.
 pub const MIN_MDS_CACHE_BYTES: u64 = 1 << 20;
@@ -14,21 +15,26 @@ pub const MIN_MDS_CACHE_BYTES: u64 = 1 << 20;
 pub const MAX_MDS: u32 = 64;
 
 /// Options of a [`LocalCluster`](crate::LocalCluster).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, SmartDefault)]
 pub struct Options {
     /// Data directory. `None` uses a temporary directory that is removed at the end.
     pub data: Option<PathBuf>,
     /// Number of mons: 1, 3 or 5.
+    #[default(1)]
     pub mons: u32,
     /// Number of OSDs.
+    #[default(3)]
     pub osds: u32,
     /// Number of ranks. With 0, nothing is served until another process starts one.
+    #[default(1)]
     pub mds: u32,
     /// Number of copies of each record and object, 1 to 3.
+    #[default(3)]
     pub replicas: u32,
     /// Engine of the OSDs.
     pub engine: EngineKind,
     /// Cache budget of each rank in bytes, at least [`MIN_MDS_CACHE_BYTES`].
+    #[default(256 << 20)]
     pub mds_cache_bytes: u64,
     /// Port of the first mon. The others use the next ones. 0 chooses free ports, which stay the same for later starts.
     pub mon_port: u16,
@@ -37,8 +43,10 @@ pub struct Options {
     /// Value of the setting `lease_millis`. `None` keeps the current value.
     pub lease_millis: Option<u64>,
     /// Number of placement groups in the metadata pool. It is fixed when the cluster is created.
+    #[default(16)]
     pub metadata_pgs: u32,
     /// Number of placement groups in the data pool. It is fixed when the cluster is created.
+    #[default(32)]
     pub data_pgs: u32,
     /// Store of the records. `None` keeps that of an existing cluster, and means the OSDs for a new one.
     pub metadata_store: Option<Store>,
@@ -75,27 +83,6 @@ impl Access {
     }
 }
 
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            data: None,
-            mons: 1,
-            osds: 3,
-            mds: 1,
-            replicas: 3,
-            engine: EngineKind::Fjall,
-            mds_cache_bytes: 256 << 20,
-            mon_port: 0,
-            inline_limit: None,
-            lease_millis: None,
-            metadata_pgs: 16,
-            data_pgs: 32,
-            metadata_store: None,
-            data_store: None,
-        }
-    }
-}
-
 impl Options {
     /// Returns a value for `data_pgs` that fills so many OSDs evenly.
     pub fn suitable_data_pgs(osds: u32, replicas: u32) -> u32 {
@@ -104,9 +91,8 @@ impl Options {
 
     /// Options for tests: the OSDs keep all data in memory.
     #[must_use]
-    pub fn memory(mut self) -> Self {
-        self.engine = EngineKind::Memory;
-        self
+    pub fn memory(self) -> Self {
+        Self { engine: EngineKind::Memory, ..self }
     }
 
     /// Returns the stores of the records and of the objects for a new cluster.

@@ -115,10 +115,8 @@ impl Leases {
     fn grant_of(&self, daemon: Daemon, map: &ClusterMap) -> Grant {
         self.grants.get(&daemon).copied().unwrap_or_else(|| {
             let full = Grant { from: self.elected_at, length: length(map) };
-            let previous_length = self
-                .previous_length
-                .map(|previous_length| previous_length.grant)
-                .filter(|previous_length| previous_length.expires_at() > full.expires_at());
+            let previous_grant = self.previous_length.map(|previous_length| previous_length.grant);
+            let previous_length = previous_grant.filter(|grant| grant.expires_at() > full.expires_at());
             previous_length.unwrap_or(full)
         })
     }

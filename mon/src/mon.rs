@@ -9,7 +9,7 @@ use pando_mon_client::LEADER_HINT;
 use pando_proto::ids::hex_id;
 use pando_proto::mon::ProposeRequest;
 use pando_proto::mon::raft_service_client::RaftServiceClient;
-use pando_proto::{Epoch, Error, Reason};
+use pando_proto::{Epoch, Error, Reason, Result};
 use pando_rpc::{Clock, Net, Shutdown};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -79,7 +79,7 @@ impl Mon {
     }
 
     /// Sends an input to the node, and waits for the answer.
-    pub(crate) async fn ask_node<T>(&self, input: impl FnOnce(oneshot::Sender<T>) -> Input) -> Result<T, Error> {
+    pub(crate) async fn ask_node<T>(&self, input: impl FnOnce(oneshot::Sender<T>) -> Input) -> Result<T> {
         let (reply, answer) = oneshot::channel();
         let asking = async {
             self.inputs.send(input(reply)).await.map_err(|_| stopping())?;
@@ -89,7 +89,7 @@ impl Mon {
     }
 
     /// Applies a command to the cluster map, through the leader.
-    pub(crate) async fn propose(&self, command: Command) -> Result<CommandResult, Error> {
+    pub(crate) async fn propose(&self, command: Command) -> Result<CommandResult> {
         command.check_size()?;
         let deadline = Instant::now() + SERVICE_TIMEOUT;
         loop {
@@ -108,7 +108,7 @@ impl Mon {
     }
 
     /// Applies a command to the cluster map, if this mon leads.
-    pub(crate) async fn propose_here(&self, command: Command) -> Result<CommandResult, Error> {
+    pub(crate) async fn propose_here(&self, command: Command) -> Result<CommandResult> {
         self.ask_node(|reply| Input::Propose { command, reply }).await?
     }
 
@@ -118,7 +118,7 @@ impl Mon {
         channel: Channel,
         command: &Command,
         deadline: Instant,
-    ) -> Result<CommandResult, Error> {
+    ) -> Result<CommandResult> {
         let request = ProposeRequest {
             cluster_id: self.cluster_id_bytes(),
             command: Bytes::from(command.to_bytes()),
@@ -151,7 +151,7 @@ impl Mon {
     }
 
     /// Returns the number of the leader. Waits until there is one.
-    async fn leader(&self, deadline: Instant) -> Result<u64, Error> {
+    async fn leader(&self, deadline: Instant) -> Result<u64> {
         let mut leadership = self.leadership.clone();
         let found = tokio::time::timeout_at(deadline, leadership.wait_for(|known| known.leader != 0)).await;
         match found {
@@ -173,12 +173,12 @@ impl Mon {
     }
 
     /// Returns the cluster map after a linearizable read.
-    pub(crate) async fn read(&self) -> Result<Arc<ClusterMap>, Error> {
+    pub(crate) async fn read(&self) -> Result<Arc<ClusterMap>> {
         self.ask_node(|reply| Input::Read { reply }).await?
     }
 
     /// Returns the map of this mon. Waits until it has at least this epoch.
-    pub(crate) async fn map_at(&self, epoch: Epoch) -> Result<Arc<ClusterMap>, Error> {
+    pub(crate) async fn map_at(&self, epoch: Epoch) -> Result<Arc<ClusterMap>> {
         let mut map = self.map.clone();
         let waited = tokio::time::timeout(SERVICE_TIMEOUT, map.wait_for(|map| map.epoch >= epoch)).await;
         match waited {
@@ -197,7 +197,7 @@ impl Mon {
     }
 
     /// Refuses a call from another cluster. Callers that do not know their cluster yet send an empty id.
-    pub(crate) fn check_cluster(&self, id: &[u8]) -> Result<(), Error> {
+    pub(crate) fn check_cluster(&self, id: &[u8]) -> Result<()> {
         let own = *self.cluster.borrow();
         if id.is_empty() || own == [0; 16] || id == own {
             return Ok(());

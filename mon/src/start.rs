@@ -1,5 +1,6 @@
 //! Start of a mon: opens its storage, and starts its node and services.
 
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -64,9 +65,10 @@ async fn start_mon(mut config: Config, env: Env) -> Result<Handle, Error> {
     let raft_id = storage.raft_id();
     let mut tasks = JoinSet::new();
     let (mon, node, inputs) = assemble(&config, storage, advertised, console_url.clone(), &env)?;
-    let stop = StopAtEnd(env.shutdown.clone());
+    // The whole mon stops when its node ends by an error or a broken invariant. Otherwise the mon would look alive.
+    let stop = DropGuard::new(env.shutdown.clone(), |shutdown| shutdown.stop());
     tasks.spawn(async move {
-        if let Err(error) = node.run(inputs, stop.0.clone()).await {
+        if let Err(error) = node.run(inputs, Shutdown::clone(&stop)).await {
             tracing::error!(%error, "this mon cannot continue");
         }
     });
@@ -77,15 +79,6 @@ async fn start_mon(mut config: Config, env: Env) -> Result<Handle, Error> {
         tasks.spawn(pando_metrics::serve(port, service::http_routes(mon), env.shutdown));
     }
     Ok(Handle { address, console_url, tasks })
-}
-
-/// Stops the whole mon when its node ends by an error or a broken invariant. Otherwise the mon would look alive.
-struct StopAtEnd(Shutdown);
-
-impl Drop for StopAtEnd {
-    fn drop(&mut self) {
-        self.0.stop();
-    }
 }
 
 /// The address that other processes use for this mon.

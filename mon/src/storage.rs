@@ -154,11 +154,8 @@ impl RaftStorage {
             if config.members().len() == 1 {
                 return Err(Error::NoCluster);
             }
-            format(
-                &database,
-                &superblock(config, config.cluster_id, raft_id()),
-                &SnapshotRecord::of_empty_directory(),
-            )?;
+            let superblock = superblock(config, config.cluster_id, raft_id());
+            format(&database, &superblock, &SnapshotRecord::of_empty_directory())?;
         }
         let storage = Self::load(database)?;
         storage.check(config)?;

@@ -185,10 +185,8 @@ impl StorageWatch {
         ];
         let outlook = |(pool, _)| {
             let loads = placement::loads(map, pool);
-            let disks = self
-                .disks
-                .iter()
-                .filter(|(osd, _)| loads.get(osd).is_some_and(|load| load.pool > 0) && map.osds[osd].up);
+            let is_in_pool = |osd: &OsdId| loads.get(osd).is_some_and(|load| load.pool > 0) && map.osds[osd].up;
+            let disks = self.disks.iter().filter(|(osd, _)| is_in_pool(osd));
             let seconds_until_full =
                 disks.filter_map(|(_, disk)| disk.time_until_full()).min().map(|time| time.as_secs_f64().ceil() as u64);
             Some(PoolOutlook {

@@ -63,6 +63,7 @@ impl Crash {
 }
 
 /// See the [module](self). The locks here are taken after that of the cache.
+#[derive(Default)]
 pub struct Losses {
     records: CrashRecords,
     processes: Processes,
@@ -79,16 +80,7 @@ pub struct Losses {
 
 impl Losses {
     pub fn new(records: CrashRecords) -> Self {
-        Self {
-            records,
-            processes: Processes::new(),
-            count: AtomicU64::new(0),
-            crash: std::sync::OnceLock::new(),
-            stopped: Mutex::default(),
-            starters: Starters::new(),
-            untold: Mutex::default(),
-            damaged: Mutex::default(),
-        }
+        Self { records, ..Self::default() }
     }
 
     /// Returns the number of losses so far.

@@ -40,12 +40,9 @@ impl MountMetrics {
             // Prometheus sees an increase only if the counter has existed before.
             errors.with_label_values(&[name]);
         }
+        let time_help = "Time of a request of the kernel.";
         Self {
-            request_times: metrics.histograms(
-                "request_duration_seconds",
-                "Time of a request of the kernel.",
-                "operation",
-            ),
+            request_times: metrics.histograms("request_duration_seconds", time_help, "operation"),
             misses: metrics.counters("cache_misses_total", "Requests that could not be answered at once.", "operation"),
             waits: metrics.counters("wait_seconds_total", "Time for which requests have waited.", "cause"),
             read_bytes: metrics.counter("read_bytes_total", "Bytes that the kernel has read."),
@@ -80,12 +77,8 @@ impl MountMetrics {
             ("bodies", contents.body_bytes),
             ("snapshot", snapshot.bytes()),
         ];
-        scrape.values(
-            "cache_bytes",
-            "Memory of cached records.",
-            "kind",
-            kinds.map(|(kind, bytes)| (kind, bytes as f64)),
-        );
+        let values = kinds.map(|(kind, bytes)| (kind, bytes as f64));
+        scrape.values("cache_bytes", "Memory of cached records.", "kind", values);
         scrape.value("dirty_bytes", "Changes and data that are not durable yet.", contents.dirty_bytes as f64);
         scrape.value("leases", "Leased directories.", contents.leases as f64);
         scrape.value("waiting_requests", "Requests that wait now.", waiting as f64);

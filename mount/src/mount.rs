@@ -172,9 +172,7 @@ impl Mount {
         };
         let began = Instant::now();
         let ((root, in_snapshot), client) = repeat_while_away(options.wait, connect).await?;
-        if !root.is_dir() {
-            return Err(MountError::NotADirectory(source.to_owned()));
-        }
+        root.is_dir().ok_or_else(|| MountError::NotADirectory(source.to_owned()))?;
         let read_only = options.read_only || !may_write(&client) || in_snapshot.is_some();
         // Only root may mount file systems with setuid programs and devices, and a snapshot gives nobody more rights.
         let is_plain = !rustix::process::geteuid().is_root() || in_snapshot.is_some();

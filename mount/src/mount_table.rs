@@ -27,16 +27,8 @@ pub(crate) const LOSS_ATTRIBUTE: &str = "system.pando.loss";
 const MAX_ATTRIBUTE_BYTES: usize = 64 << 10;
 
 /// A mounted file system.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, derive_more::Deref)]
 pub struct MountEntry(MountInfo);
-
-impl std::ops::Deref for MountEntry {
-    type Target = MountInfo;
-
-    fn deref(&self) -> &MountInfo {
-        &self.0
-    }
-}
 
 impl MountEntry {
     /// Returns the file system whose mount point is `dir`. The call sends it no request, so it also works if the program

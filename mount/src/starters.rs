@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use lru::LruCache;
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 
 use crate::losses::UNKNOWN_SESSION;
 use crate::requests::caller::Processes;
@@ -21,17 +22,16 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_ANCESTORS: usize = 256;
 
 /// See the [module](self).
+#[derive(SmartDefault)]
 pub struct Starters {
     /// The session of the last change. Its further changes need no lock.
+    #[default(AtomicU32::new(UNKNOWN_SESSION))]
     last: AtomicU32,
+    #[default(Mutex::new(LruCache::new(MAX_SESSIONS)))]
     by_session: Mutex<LruCache<u32, (Instant, BTreeSet<u32>)>>,
 }
 
 impl Starters {
-    pub fn new() -> Self {
-        Self { last: AtomicU32::new(UNKNOWN_SESSION), by_session: Mutex::new(LruCache::new(MAX_SESSIONS)) }
-    }
-
     /// Notes that a thread in a session is about to change something.
     pub fn note(&self, processes: Processes, thread: u32, session: u32) {
         if session == UNKNOWN_SESSION || self.last.swap(session, Ordering::Relaxed) == session {

@@ -23,14 +23,11 @@ pub struct OsdActivity {
 impl OsdActivity {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         let metrics = Metrics::new("osd");
+        let time_help = "Time of a read or write of an object, with its other copies.";
         Self {
             commit_times: metrics.histogram("commit_duration_seconds", "Time of a commit to the disk or the bucket."),
             requests: metrics.counters("requests_total", "Requests for records and objects.", "operation"),
-            request_times: metrics.histograms(
-                "object_duration_seconds",
-                "Time of a read or write of an object, with its other copies.",
-                "operation",
-            ),
+            request_times: metrics.histograms("object_duration_seconds", time_help, "operation"),
             meter: Mutex::new(WorkMeter::new(&metrics, clock.boottime())),
             metrics,
             clock,

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use pando_cluster_map::{ClusterMap, SavedMap};
 use pando_proto::mon::StoreReport;
-use pando_proto::{Error, PgId, Reason};
+use pando_proto::{Error, PgId, Reason, Result};
 use pando_rpc::{Retry, Shutdown};
 use tokio::time::Instant;
 
@@ -41,10 +41,10 @@ pub trait Bucket: std::fmt::Debug + Send + Sync + 'static {
     /// Checks that the bucket belongs to this cluster and takes writes. Unless `is_in_use`, an empty bucket is claimed.
     ///
     /// Errors: the problem with its cure. The error is retryable unless an administrator has to change the setup.
-    fn check(self: Arc<Self>, is_in_use: bool) -> BoxFuture<'static, Result<(), Error>>;
+    fn check(self: Arc<Self>, is_in_use: bool) -> BoxFuture<'static, Result<()>>;
 
     /// Checks only that the data of this cluster can be read.
-    fn check_reads(self: Arc<Self>) -> BoxFuture<'static, Result<(), Error>> {
+    fn check_reads(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
         self.check(true)
     }
 
@@ -61,20 +61,20 @@ pub trait Bucket: std::fmt::Debug + Send + Sync + 'static {
         must_exist: bool,
         compresses: bool,
         closed: Shutdown,
-    ) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>>;
+    ) -> BoxFuture<'static, Result<Arc<dyn Engine>>>;
 
     /// Replaces the copy of the cluster map that the OSD with this data directory keeps in the bucket (R58).
-    fn save_map(self: Arc<Self>, uuid: [u8; 16], map: Bytes) -> BoxFuture<'static, Result<(), Error>>;
+    fn save_map(self: Arc<Self>, uuid: [u8; 16], map: Bytes) -> BoxFuture<'static, Result<()>>;
 
     /// Returns the copies of the cluster map of all OSDs. The bucket may belong to any cluster.
-    fn saved_maps(self: Arc<Self>) -> BoxFuture<'static, Result<Vec<Bytes>, Error>>;
+    fn saved_maps(self: Arc<Self>) -> BoxFuture<'static, Result<Vec<Bytes>>>;
 
     /// Returns the numbers of GET requests, and of PUT and LIST requests.
     fn requests(&self) -> (u64, u64);
 }
 
 /// The bucket if it works, or else its problem.
-pub(crate) type BucketState = Result<Arc<dyn Bucket>, Error>;
+pub(crate) type BucketState = Result<Arc<dyn Bucket>>;
 
 /// Returns the state before the first check.
 pub fn unchecked() -> BucketState {
@@ -86,7 +86,7 @@ fn connect(config: &Config, map: &ClusterMap) -> BucketState {
 }
 
 /// Returns the newest cluster map that any OSD has saved in a bucket.
-pub(crate) async fn newest_saved_map(config: &Config, url: &str) -> Result<Option<ClusterMap>, Error> {
+pub(crate) async fn newest_saved_map(config: &Config, url: &str) -> Result<Option<ClusterMap>> {
     let bucket = connect_to(config, url, [0; 16])?;
     let saved = despite_throttling(|| Arc::clone(&bucket).saved_maps()).await?;
     let maps: Vec<ClusterMap> = saved.into_iter().map(SavedMap::decode_map).collect::<Result<_, _>>()?;
@@ -108,12 +108,12 @@ fn from_environment(url: &str, _: [u8; 16]) -> BucketState {
 }
 
 /// Checks without a request that this program and its variables can describe a client for a bucket.
-pub fn check_environment(url: &str) -> Result<(), Error> {
+pub fn check_environment(url: &str) -> Result<()> {
     from_environment(url, [0; 16]).map(drop)
 }
 
 /// Checks the bucket before an OSD registers. An OSD that the map knows starts also during an outage.
-pub(crate) async fn check_at_start(config: &Config, map: &ClusterMap, uuid: [u8; 16]) -> Result<(), Error> {
+pub(crate) async fn check_at_start(config: &Config, map: &ClusterMap, uuid: [u8; 16]) -> Result<()> {
     if !map.stores.metadata_in_bucket && !map.stores.data_in_bucket {
         return Ok(());
     }
@@ -125,7 +125,7 @@ pub(crate) async fn check_at_start(config: &Config, map: &ClusterMap, uuid: [u8;
     despite_throttling(check).await
 }
 
-async fn despite_throttling<T>(call: impl Fn() -> BoxFuture<'static, Result<T, Error>>) -> Result<T, Error> {
+async fn despite_throttling<T>(call: impl Fn() -> BoxFuture<'static, Result<T>>) -> Result<T> {
     let is_throttled = |error: &Error| {
         let is_throttled = error.reason == Reason::Overloaded;
         if is_throttled {

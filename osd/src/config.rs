@@ -1,6 +1,5 @@
 //! Configuration of an OSD.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,9 +11,10 @@ use pando_proto::mon::Holds;
 use crate::engine::{Engine, EngineKind, EngineOptions};
 
 /// Storage of an OSD.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
 pub enum Storage {
     /// A data directory, which is created if it does not exist.
+    #[debug("{engine} in {}", path.display())]
     Directory {
         /// The path of the directory.
         path: PathBuf,
@@ -24,21 +24,13 @@ pub enum Storage {
         options: EngineOptions,
     },
     /// An engine that the caller has opened, for tests and simulation.
+    #[debug("a given engine")]
     Engine {
         /// The engine.
         engine: Arc<dyn Engine>,
         /// The identity of the disk (R26).
         uuid: [u8; 16],
     },
-}
-
-impl fmt::Debug for Storage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Directory { path, engine, .. } => write!(f, "{engine} in {}", path.display()),
-            Self::Engine { .. } => f.write_str("a given engine"),
-        }
-    }
 }
 
 /// Configuration of an OSD.

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use pando_cluster_map::ClusterMap;
 use pando_mon_client::{Daemon, MonClient, OsdReport};
 use pando_proto::mon::{ActivityReport, RegisterOsdRequest};
-use pando_proto::{Error, OsdId, Reason};
+use pando_proto::{Error, OsdId, Reason, Result};
 use pando_rpc::{Env, HttpPort, Lease};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -21,7 +21,7 @@ use crate::activity::OsdActivity;
 use crate::bucket;
 use crate::config::{Config, Storage};
 use crate::engine::commit::StatsReader;
-use crate::engine::{self, Directory, Engine, EngineError, EngineKind, EngineOptions};
+use crate::engine::{self, Directory, DirectoryError, Engine, EngineError, EngineKind, EngineOptions};
 use crate::engine_io::EngineIo;
 use crate::identity;
 use crate::links::Links;
@@ -84,21 +84,18 @@ impl Handle {
 
 fn storage_error(error: EngineError) -> Error {
     let reason = match &error {
-        EngineError::Directory(directory) => match directory {
-            engine::DirectoryError::OtherCluster { .. } => Reason::WrongCluster,
-            engine::DirectoryError::NewerFormat { .. } => Reason::NewerFormat,
-            engine::DirectoryError::Damaged { .. } | engine::DirectoryError::DamagedStore { .. } => Reason::Corrupt,
-            _ => Reason::Storage,
-        },
+        EngineError::Directory(DirectoryError::OtherCluster { .. }) => Reason::WrongCluster,
+        EngineError::Directory(DirectoryError::NewerFormat { .. }) => Reason::NewerFormat,
+        EngineError::Directory(DirectoryError::Damaged { .. } | DirectoryError::DamagedStore { .. }) => Reason::Corrupt,
         EngineError::Corrupt { .. } => Reason::Corrupt,
         EngineError::Full => Reason::NoSpace,
         EngineError::Invalid(_) => Reason::InvalidRequest,
-        EngineError::Io(_) | EngineError::Closed => Reason::Storage,
+        EngineError::Directory(_) | EngineError::Io(_) | EngineError::Closed => Reason::Storage,
     };
     Error::new(reason, error.to_string())
 }
 
-fn open(config: &Config) -> Result<(Arc<dyn Engine>, Directory), Error> {
+fn open(config: &Config) -> Result<(Arc<dyn Engine>, Directory)> {
     match &config.storage {
         Storage::Directory { path, engine, options } => {
             let options = EngineOptions { cluster: config.cluster.or(options.cluster), ..options.clone() };
@@ -114,16 +111,15 @@ fn open(config: &Config) -> Result<(Arc<dyn Engine>, Directory), Error> {
 /// The data directory is not usable, the address is taken, or no mon answers.
 ///
 /// The future is boxed, so that the code of the OSD is compiled once, and not in each program that starts one.
-pub fn start(config: Config, env: Env) -> BoxFuture<'static, Result<Handle, Error>> {
+pub fn start(config: Config, env: Env) -> BoxFuture<'static, Result<Handle>> {
     Box::pin(start_osd(config, env))
 }
 
-async fn start_osd(config: Config, env: Env) -> Result<Handle, Error> {
+async fn start_osd(config: Config, env: Env) -> Result<Handle> {
     refuse_bare_directory(&config, &env).await?;
     let (engine, directory) = open(&config)?;
-    let listener = pando_rpc::bind(&env.net, config.listen)
-        .await
-        .map_err(|error| Error::new(Reason::Unavailable, error.to_string()))?;
+    let bound = pando_rpc::bind(&env.net, config.listen).await;
+    let listener = bound.map_err(|error| Error::new(Reason::Unavailable, error.to_string()))?;
     let address = listener.local;
     let advertised = pando_grammar::address::advertised(config.advertise.as_deref(), address);
     let http = HttpPort::bind(config.http.as_ref(), env.net.credential_path(), Some(&advertised)).await?;
@@ -280,7 +276,7 @@ fn registration(
 
 /// Refuses an empty directory in the place of a known one before anything is written to it (R81). Only the map knows
 /// the disks, so no directory is created while the mons are away.
-async fn refuse_bare_directory(config: &Config, env: &Env) -> Result<(), Error> {
+async fn refuse_bare_directory(config: &Config, env: &Env) -> Result<()> {
     let Storage::Directory { path, engine: kind, .. } = &config.storage else { return Ok(()) };
     if *kind == EngineKind::Memory || engine::directory::has_superblock(path) {
         return Ok(());
@@ -292,7 +288,7 @@ async fn refuse_bare_directory(config: &Config, env: &Env) -> Result<(), Error> 
     identity::check_before_creation(config, &mon, map, &own).await
 }
 
-fn bind_to_cluster(config: &Config, directory: &Directory, cluster: &Bytes) -> Result<(), Error> {
+fn bind_to_cluster(config: &Config, directory: &Directory, cluster: &Bytes) -> Result<()> {
     let cluster: [u8; 16] =
         cluster.as_ref().try_into().map_err(|_| Error::new(Reason::Internal, "the mon sent an invalid cluster id"))?;
     // A mon refuses a registration for another cluster, unless the mon did not know its own cluster yet.

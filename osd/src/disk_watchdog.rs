@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use pando_mon_client::{MIN_REPORTED_WAIT, MonClient};
-use pando_proto::Error;
+use pando_proto::Result;
 use pando_rpc::Net;
 
 use crate::pgs::Osd;
@@ -36,7 +36,7 @@ pub(crate) fn spawn(osd: Weak<Osd>, net: Arc<dyn Net>) -> io::Result<()> {
 }
 
 /// The connections of the OSD belong to the blocked thread, so the reports have their own in `mons`.
-async fn report(osd: &Osd, net: &Arc<dyn Net>, mons: &mut Option<MonClient>, age: Duration) -> Result<(), Error> {
+async fn report(osd: &Osd, net: &Arc<dyn Net>, mons: &mut Option<MonClient>, age: Duration) -> Result<()> {
     let mons = match mons {
         Some(mons) => mons,
         None => mons.insert(MonClient::of_cluster(Arc::clone(net), osd.config.mons.clone(), &osd.map.current())?),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pando_osd_core::PageRange;
-use pando_proto::{Error, PgId, Reason};
+use pando_proto::{Error, PgId, Reason, Result};
 
 use crate::Config;
 use crate::engine::commit::Limits;
@@ -38,28 +38,26 @@ impl EngineIo {
     }
 
     /// Commits changes that do not come from the core of a placement group.
-    pub(crate) async fn commit(&self, pg: PgId, changes: Vec<Change>) -> Result<(), Error> {
+    pub(crate) async fn commit(&self, pg: PgId, changes: Vec<Change>) -> Result<()> {
         // The submission reports the same error.
         let _ = self.commits.ready().await;
-        self.commits
-            .submit(Transaction { pg, changes })
-            .await
-            .map_err(|error| Error::new(Reason::Storage, error.to_string()))
+        let outcome = self.commits.submit(Transaction { pg, changes }).await;
+        outcome.map_err(|error| Error::new(Reason::Storage, error.to_string()))
     }
 
     /// Waits until reads show all commits that were submitted before.
-    pub(crate) async fn wait_for_commits(&self, pg: PgId) -> Result<(), Error> {
+    pub(crate) async fn wait_for_commits(&self, pg: PgId) -> Result<()> {
         // Commits keep their order, and no record has this key.
         self.commit(pg, vec![Change::Delete { key: Bytes::from_static(&[0]) }]).await
     }
 
     /// Deletes all objects of a placement group.
-    pub(crate) async fn forget_objects(&self, pg: PgId) -> Result<(), Error> {
+    pub(crate) async fn forget_objects(&self, pg: PgId) -> Result<()> {
         self.delete(pg, PageRange::Objects { after: None, through: None }).await
     }
 
     /// Deletes a range of a placement group, in commits of bounded size (R85).
-    pub(crate) async fn delete(&self, pg: PgId, whole: PageRange) -> Result<(), Error> {
+    pub(crate) async fn delete(&self, pg: PgId, whole: PageRange) -> Result<()> {
         let mut rest = Some(whole.clone());
         while let Some(range) = rest {
             let names = self.reads.run(move |engine| content::names(engine, pg, range)).await.map_err(engine_error)?;

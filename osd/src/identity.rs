@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use pando_cluster_map::{ClusterMap, Osd, settings};
 use pando_mon_client::MonClient;
-use pando_proto::{Epoch, Error, OsdId, Reason};
+use pando_proto::{Epoch, Error, OsdId, Reason, Result};
 use pando_rpc::Net;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -45,7 +45,7 @@ fn locate(path: &Path) -> Option<(PathBuf, PathBuf)> {
 }
 
 /// Refuses a new data directory in the place of a known one, if it may be a mistake.
-fn check_place(config: &Config, map: &ClusterMap, new: &Osd) -> Result<(), Error> {
+fn check_place(config: &Config, map: &ClusterMap, new: &Osd) -> Result<()> {
     let dir = &new.data_dir;
     let is_suspect = |(_, old): &(&OsdId, &Osd)| {
         let is_here = old.has_place_of(new);
@@ -75,7 +75,7 @@ pub(crate) async fn check_before_creation(
     mon: &MonClient,
     map: Arc<ClusterMap>,
     own: &Osd,
-) -> Result<(), Error> {
+) -> Result<()> {
     check_place(config, &map, own)?;
     if config.is_strict {
         let map = wait_for_predecessors(mon, map, own).await?;
@@ -86,7 +86,7 @@ pub(crate) async fn check_before_creation(
 
 /// Waits until the OSDs with the path of a new directory are down, because their processes may have died a moment ago. One
 /// that stays up only has the same path in another container.
-async fn wait_for_predecessors(mon: &MonClient, map: Arc<ClusterMap>, own: &Osd) -> Result<Arc<ClusterMap>, Error> {
+async fn wait_for_predecessors(mon: &MonClient, map: Arc<ClusterMap>, own: &Osd) -> Result<Arc<ClusterMap>> {
     wait_until(mon, map, |map| map.osds_in_place_of(own).all(|(_, old)| !old.up)).await
 }
 
@@ -112,7 +112,7 @@ pub(crate) async fn check(
     mon: &MonClient,
     map: Arc<ClusterMap>,
     own: &Osd,
-) -> Result<(), Error> {
+) -> Result<()> {
     let Some((id, known)) = map.osds.iter().find(|(_, osd)| osd.uuid == own.uuid) else {
         let map = wait_for_predecessors(mon, map, own).await?;
         check_place(config, &map, own)?;
@@ -147,7 +147,7 @@ async fn wait_until(
     mon: &MonClient,
     mut map: Arc<ClusterMap>,
     is_met: impl Fn(&ClusterMap) -> bool,
-) -> Result<Arc<ClusterMap>, Error> {
+) -> Result<Arc<ClusterMap>> {
     let deadline = Instant::now() + Duration::from_millis(map.setting_u64(settings::LEASE_MILLIS)) * LEASES_UNTIL_ALIVE;
     while !is_met(&map) && Instant::now() < deadline {
         sleep(POLL_INTERVAL).await;

@@ -9,11 +9,12 @@ use futures_util::StreamExt as _;
 use pando_mon_client::ClusterStamp;
 use pando_proto::osd::replication_service_client::ReplicationServiceClient;
 use pando_proto::osd::{ReplicaFrame, ReplicaMessage};
-use pando_proto::{MAX_MESSAGE_BYTES, OsdId};
+use pando_proto::{Error, MAX_MESSAGE_BYTES, OsdId};
 use pando_rpc::{Backoff, Keepalive, Net, queue};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::oneshot;
+use tonic::Streaming;
 
 use crate::pg::Input;
 use crate::pgs::Osd;
@@ -168,7 +169,7 @@ async fn keep_open(osd: Arc<Osd>, to: OsdId) {
     stopped.run_until_stopped(opening).await;
 }
 
-async fn run_stream(osd: &Arc<Osd>, to: OsdId) -> Result<(), pando_proto::Error> {
+async fn run_stream(osd: &Arc<Osd>, to: OsdId) -> Result<(), Error> {
     let map = osd.map.current();
     let Some(address) = map.osds.get(&to).map(|found| found.address.clone()) else { return Ok(()) };
     // The id of an OSD does not identify the cluster: each cluster has an osd.1.
@@ -178,11 +179,8 @@ async fn run_stream(osd: &Arc<Osd>, to: OsdId) -> Result<(), pando_proto::Error>
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let (queue, frames) = frames();
-    let opened = tokio::time::timeout(OPEN_TIMEOUT, client.replicate(frames)).await;
-    let mut replies = match opened {
-        Ok(opened) => opened?.into_inner(),
-        Err(_) => return Ok(()),
-    };
+    let Ok(opened) = tokio::time::timeout(OPEN_TIMEOUT, client.replicate(frames)).await else { return Ok(()) };
+    let mut replies = opened?.into_inner();
     let (gone, ends) = oneshot::channel();
     osd.links.outgoing.lock().insert(to, Some(OutgoingStream { queue, _gone: gone }));
     osd.mon.osd_links().opened(to);
@@ -198,11 +196,7 @@ async fn run_stream(osd: &Arc<Osd>, to: OsdId) -> Result<(), pando_proto::Error>
     broken
 }
 
-async fn read_answers(
-    osd: &Arc<Osd>,
-    to: OsdId,
-    replies: &mut tonic::Streaming<ReplicaFrame>,
-) -> Result<(), pando_proto::Error> {
+async fn read_answers(osd: &Arc<Osd>, to: OsdId, replies: &mut Streaming<ReplicaFrame>) -> Result<(), Error> {
     while let Some(frame) = replies.message().await? {
         osd.space.peers.note(to, frame.room);
         for message in frame.messages {

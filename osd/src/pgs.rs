@@ -7,7 +7,7 @@ use dashmap::DashMap;
 use pando_mon_client::{MapWatch, MonClient};
 use pando_osd_core::Message;
 use pando_proto::mon::DemoteMemberRequest;
-use pando_proto::{Epoch, Error, OsdId, PgId, PoolId, Reason};
+use pando_proto::{Epoch, Error, OsdId, PgId, PoolId, Reason, Result};
 use pando_rpc::{Lease, Shutdown};
 use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
@@ -96,7 +96,7 @@ impl Osd {
     }
 
     /// Reserves memory for requests of this size.
-    pub(crate) fn reserve_memory(&self, bytes: usize) -> Result<MemoryPermit, Error> {
+    pub(crate) fn reserve_memory(&self, bytes: usize) -> Result<MemoryPermit> {
         // Requests are smaller than 4 TiB.
         let units = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX);
         Arc::clone(&self.request_memory)

@@ -144,18 +144,14 @@ impl Settings {
             (None, _) => anyhow::bail!("no data directory is named: give --data-dir DIR"),
         };
         let mut options = EngineOptions::default();
-        if let Some(bytes) = self.cache_bytes {
-            options.cache_bytes = bytes;
-        }
+        options.cache_bytes = self.cache_bytes.unwrap_or(options.cache_bytes);
         let mut config = Config::new(mons, listen, Storage::Directory { path, engine, options });
         config.cluster = cluster;
         config.http = http.or(self.http, self.http_name, self.http_cert).parse(0).map_err(Error::msg)?;
         config.advertise = advertise;
         config.is_strict = self.strict;
         config.host = self.host.unwrap_or_else(|| default_host(whoami::hostname().ok(), &config));
-        if let Some(weight) = self.weight {
-            config.weight = weight;
-        }
+        config.weight = self.weight.unwrap_or(config.weight);
         if let Some(holds) = self.holds {
             config.holds = holds.parse().map_err(Error::msg)?;
         }
@@ -233,8 +229,5 @@ async fn serve(config: Config, env: Env) -> anyhow::Result<()> {
     });
     let failure = handle.failure();
     handle.join().await;
-    match failure.get() {
-        Some(error) => Err(error.clone().into()),
-        None => Ok(()),
-    }
+    failure.get().map_or(Ok(()), |error| Err(error.clone().into()))
 }

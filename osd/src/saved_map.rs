@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pando_cluster_map::{ClusterMap, SavedMap};
 use pando_mon_client::MonClient;
-use pando_proto::{Epoch, Error, PgId, Reason};
+use pando_proto::{Epoch, Error, PgId, Reason, Result};
 use tokio::sync::watch;
 
 use crate::bucket::{BucketState, newest_saved_map};
@@ -24,7 +24,7 @@ const BUCKET_RETRY_DELAY: Duration = Duration::from_secs(1);
 const OFFER_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reads the saved map. `None` if the data directory is new, or was last used by a program that saves no map.
-pub(crate) fn load(engine: &dyn Engine) -> Result<Option<ClusterMap>, Error> {
+pub(crate) fn load(engine: &dyn Engine) -> Result<Option<ClusterMap>> {
     let values: Result<Vec<_>, _> = SavedMap::KEYS.iter().map(|key| engine.get(SAVED_MAP_PG, key)).collect();
     SavedMap::decode(&values.map_err(engine_error)?)
 }
@@ -36,7 +36,7 @@ pub(crate) async fn fetch_map(
     mon: &MonClient,
     uuid: [u8; 16],
     saved: Option<&ClusterMap>,
-) -> Result<Arc<ClusterMap>, Error> {
+) -> Result<Arc<ClusterMap>> {
     let is_recovering = AtomicBool::new(false);
     let offer = || async {
         let Some(answer) = mon.offer_map(uuid, saved, None).await? else { return Ok(()) };
@@ -79,7 +79,7 @@ pub(crate) async fn fetch_map(
 
 /// Refuses a map that does not know a data directory with data. The OSD would get a new id, and delete all its
 /// copies, which after `pando osd lost` may be the only ones (R81).
-pub(crate) fn check_known(map: &ClusterMap, uuid: [u8; 16], stored: &[PgId]) -> Result<(), Error> {
+pub(crate) fn check_known(map: &ClusterMap, uuid: [u8; 16], stored: &[PgId]) -> Result<()> {
     if stored.is_empty() || map.osds.values().any(|osd| osd.uuid == uuid) {
         return Ok(());
     }
@@ -92,7 +92,7 @@ pub(crate) fn check_known(map: &ClusterMap, uuid: [u8; 16], stored: &[PgId]) -> 
 
 /// Refuses mons whose map does not continue the one in the bucket. A new OSD has nothing else to compare with, and would
 /// serve the placement groups in the bucket.
-pub(crate) async fn check_bucket(config: &Config, mon: &MonClient, map: &ClusterMap) -> Result<(), Error> {
+pub(crate) async fn check_bucket(config: &Config, mon: &MonClient, map: &ClusterMap) -> Result<()> {
     if !map.stores.metadata_in_bucket && !map.stores.data_in_bucket {
         return Ok(());
     }

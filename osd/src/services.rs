@@ -16,7 +16,7 @@ use pando_proto::ids::hex_id;
 use pando_proto::osd::object_service_server::ObjectServiceServer;
 use pando_proto::osd::record_service_server::RecordServiceServer;
 use pando_proto::osd::replication_service_server::ReplicationServiceServer;
-use pando_proto::{Error, MAX_MESSAGE_BYTES, Reason};
+use pando_proto::{Error, MAX_MESSAGE_BYTES, Reason, Result};
 use tokio::sync::oneshot;
 use tonic::Request;
 use tonic::service::Routes;
@@ -59,7 +59,7 @@ pub async fn routes(osd: &Arc<Osd>) -> Routes {
 /// Refuses calls that do not name this cluster. A process of an earlier cluster at this address may continue for any
 /// time, and its sessions, sequence numbers, epochs and inodes exist here too (I1, I10, R22). Each caller has the map
 /// and so knows its cluster; calls without a name are refused too.
-fn check_cluster(osd: &Osd, named: &[u8]) -> Result<(), Error> {
+fn check_cluster(osd: &Osd, named: &[u8]) -> Result<()> {
     let own = osd.map.current().cluster_id;
     // Only maps in tests have no cluster id.
     if own == [0; 16] || named == own {
@@ -74,7 +74,7 @@ fn check_cluster(osd: &Osd, named: &[u8]) -> Result<(), Error> {
 }
 
 /// Runs a unary call.
-async fn unary(osd: &Arc<Osd>, call: Result<check::Checked, Error>) -> Result<Answer, Error> {
+async fn unary(osd: &Arc<Osd>, call: Result<check::Checked>) -> Result<Answer> {
     let call = call?;
     let (sender, receiver) = oneshot::channel();
     let request_memory = osd.reserve_memory(call.bytes)?;

@@ -3,6 +3,7 @@
 pub(crate) mod bursts;
 pub(crate) mod peers;
 
+use std::mem::DropGuard;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -184,9 +185,9 @@ impl Space {
     }
 
     /// Counts writes as accepted until the result is dropped, although the queue of commits does not have them yet.
-    pub fn count_unqueued(&self, bytes: u64) -> Unqueued<'_> {
+    pub fn count_unqueued(&self, bytes: u64) -> impl Sized {
         self.unqueued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        Unqueued { space: self, bytes }
+        DropGuard::new(bytes, |bytes| _ = self.unqueued_bytes.fetch_sub(bytes, Ordering::Relaxed))
     }
 
     /// Returns the bytes of the disk that the writes since the last measurement will take.
@@ -233,17 +234,5 @@ impl Space {
             until_full: free.saturating_sub(by_ratio.max(self.reserved_bytes())),
             until_exhausted: free.saturating_sub((by_ratio / 2).max(needed + self.reserve_bytes() / 2)),
         }
-    }
-}
-
-/// Writes on their way into the queue of commits.
-pub struct Unqueued<'s> {
-    space: &'s Space,
-    bytes: u64,
-}
-
-impl Drop for Unqueued<'_> {
-    fn drop(&mut self) {
-        self.space.unqueued_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }

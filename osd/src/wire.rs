@@ -9,7 +9,7 @@ use pando_osd_core::{
 };
 use pando_proto::osd::Fullness;
 use pando_proto::osd::{self as proto, content_range, replica_message, stored_change};
-use pando_proto::{Error, Ino, OsdId, PgId, PoolId, Reason};
+use pando_proto::{Error, Ino, OsdId, PgId, PoolId, Reason, Result};
 
 pub fn to_proto(pg: PgId, from: OsdId, to: OsdId, message: Message) -> proto::ReplicaMessage {
     use replica_message::Body as Out;
@@ -74,7 +74,7 @@ pub struct Envelope {
     pub message: Message,
 }
 
-pub fn from_proto(message: proto::ReplicaMessage) -> Result<Envelope, Error> {
+pub fn from_proto(message: proto::ReplicaMessage) -> Result<Envelope> {
     use replica_message::Body as In;
     let body = match message.body.ok_or_else(|| missing("body"))? {
         In::Probe(probe) => Body::Probe { ticket: probe.ticket },
@@ -154,7 +154,7 @@ fn name_to_proto(object: ObjectKey) -> Option<proto::ObjectName> {
     Some(proto::ObjectName { ino: object.ino.0, index: object.index })
 }
 
-fn name_from_proto(name: Option<proto::ObjectName>) -> Result<ObjectKey, Error> {
+fn name_from_proto(name: Option<proto::ObjectName>) -> Result<ObjectKey> {
     name.map(|name| ObjectKey { ino: Ino(name.ino), index: name.index }).ok_or_else(|| missing("an object's name"))
 }
 
@@ -169,7 +169,7 @@ fn range_to_proto(range: PageRange) -> proto::ContentRange {
     proto::ContentRange { range: Some(range) }
 }
 
-fn range_from_proto(range: Option<proto::ContentRange>) -> Result<PageRange, Error> {
+fn range_from_proto(range: Option<proto::ContentRange>) -> Result<PageRange> {
     match range.and_then(|range| range.range).ok_or_else(|| missing("a range"))? {
         content_range::Range::Records(proto::KeyRange { start, end }) => {
             if start < pando_osd_core::keys::REPLICATED {
@@ -193,7 +193,7 @@ fn part_to_proto(ticket: u64, part: Part) -> proto::ReplicaInstall {
     }
 }
 
-fn part_from_proto(install: proto::ReplicaInstall) -> Result<Part, Error> {
+fn part_from_proto(install: proto::ReplicaInstall) -> Result<Part> {
     Ok(Part {
         range: range_from_proto(install.range)?,
         records: install.records.into_iter().map(|record| (record.key, record.value)).collect(),
@@ -218,7 +218,7 @@ fn query_to_proto(ticket: u64, query: PageQuery) -> proto::ReplicaInspect {
     proto::ReplicaInspect { ticket, range: Some(range_to_proto(range)), is_open, wants_content }
 }
 
-fn query_from_proto(inspect: proto::ReplicaInspect) -> Result<PageQuery, Error> {
+fn query_from_proto(inspect: proto::ReplicaInspect) -> Result<PageQuery> {
     let content = inspect.wants_content;
     Ok(match range_from_proto(inspect.range)? {
         range if !inspect.is_open => PageQuery::Range { range, content },
@@ -240,7 +240,7 @@ fn page_to_proto(ticket: u64, page: Option<Page>) -> proto::ReplicaInspected {
     }
 }
 
-fn page_from_proto(answer: proto::ReplicaInspected) -> Result<Option<Page>, Error> {
+fn page_from_proto(answer: proto::ReplicaInspected) -> Result<Option<Page>> {
     if answer.range.is_none() {
         return Ok(None);
     }
@@ -266,7 +266,7 @@ fn copy_to_proto(copy: ObjectCopy) -> proto::ObjectCopy {
     }
 }
 
-fn copy_from_proto(copy: proto::ObjectCopy) -> Result<ObjectCopy, Error> {
+fn copy_from_proto(copy: proto::ObjectCopy) -> Result<ObjectCopy> {
     let header = ObjectHeader {
         size: copy.size,
         generation: copy.generation,
@@ -286,7 +286,7 @@ fn entry_to_proto(entry: &Entry) -> proto::ReplicaEntry {
     }
 }
 
-fn entry_from_proto(entry: proto::ReplicaEntry) -> Result<Entry, Error> {
+fn entry_from_proto(entry: proto::ReplicaEntry) -> Result<Entry> {
     Ok(Entry {
         position: position_from_proto(entry.position),
         previous: position_from_proto(entry.previous),
@@ -315,7 +315,7 @@ fn change_to_proto(change: &Change) -> proto::StoredChange {
     proto::StoredChange { change: Some(change) }
 }
 
-fn change_from_proto(change: proto::StoredChange) -> Result<Change, Error> {
+fn change_from_proto(change: proto::StoredChange) -> Result<Change> {
     use stored_change::Change as In;
     Ok(match change.change.ok_or_else(|| missing("a change"))? {
         In::Put(proto::Record { key, value }) => Change::Put { key: replicated(key)?, value },
@@ -338,7 +338,7 @@ fn change_from_proto(change: proto::StoredChange) -> Result<Change, Error> {
     })
 }
 
-fn replicated(key: Bytes) -> Result<Bytes, Error> {
+fn replicated(key: Bytes) -> Result<Bytes> {
     if key < pando_osd_core::keys::REPLICATED {
         return Err(Error::new(Reason::InvalidRequest, "the message changes records that are not replicated"));
     }

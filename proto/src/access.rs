@@ -19,7 +19,8 @@ const MAX_NAME_BYTES: usize = 64;
 const MAX_SERIAL_DIGITS: usize = 40;
 
 /// The kind of an identity. [`methods`](crate::methods) lists the calls of each one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum Role {
     /// A mon, named `mon.N`.
     Mon,
@@ -68,19 +69,6 @@ impl Role {
     /// True if the identities of this role are servers.
     pub fn is_daemon(self) -> bool {
         matches!(self, Self::Mon | Self::Osd | Self::Mds)
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Mon => "mon",
-            Self::Osd => "osd",
-            Self::Mds => "mds",
-            Self::Admin => "admin",
-            Self::Viewer => "viewer",
-            Self::Client => "client",
-        })
     }
 }
 

@@ -12,6 +12,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use prost::{Message, Name};
 use prost_types::FileDescriptorSet;
 use prost_types::field_descriptor_proto::{Label, Type};
+use smart_default::SmartDefault;
 use tonic::Status;
 use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
 
@@ -127,13 +128,8 @@ pub(crate) fn decode<M: Message + Name + Default>(buffer: &mut DecodeBuf<'_>) ->
 }
 
 /// The codec of a stream that sends `T` and receives `U`. It is its own encoder and decoder.
+#[derive(SmartDefault)]
 pub(crate) struct Codec<T, U>(PhantomData<(T, U)>);
-
-impl<T, U> Default for Codec<T, U> {
-    fn default() -> Self {
-        Self(PhantomData)
-    }
-}
 
 impl<T: Message + 'static, U: Message + Name + Default + 'static> tonic::codec::Codec for Codec<T, U> {
     type Encode = T;

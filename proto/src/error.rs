@@ -38,7 +38,8 @@ macro_rules! errnos {
 }
 
 /// A POSIX error number, with Linux's values.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Debug)]
+#[debug("{}({_0})", self.name())]
 pub struct Errno(pub i32);
 
 errnos! {
@@ -81,12 +82,6 @@ errnos! {
     ECANCELED = 125, "operation canceled";
     ETIMEDOUT = 110, "connection timed out";
     ECONNREFUSED = 111, "connection refused";
-}
-
-impl fmt::Debug for Errno {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}({})", self.name(), self.0)
-    }
 }
 
 impl fmt::Display for Errno {
@@ -170,6 +165,9 @@ reasons! {
     /// An invariant does not hold. This is a bug.
     Internal = "INTERNAL", Internal, EIO;
 }
+
+/// A result whose error is usually an [`Error`].
+pub type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// An error, with the information that a user or program needs to react.
 #[derive(Clone, PartialEq, Eq)]
@@ -283,21 +281,18 @@ impl Error {
     }
 
     /// Adds a path.
-    pub fn at(mut self, path: impl Into<Vec<u8>>) -> Self {
-        self.path = Some(path.into());
-        self
+    pub fn at(self, path: impl Into<Vec<u8>>) -> Self {
+        Self { path: Some(path.into()), ..self }
     }
 
     /// Adds an epoch.
-    pub fn with_epoch(mut self, epoch: u64) -> Self {
-        self.epoch = Some(epoch);
-        self
+    pub fn with_epoch(self, epoch: u64) -> Self {
+        Self { epoch: Some(epoch), ..self }
     }
 
     /// Adds the time after which a retry may succeed.
-    pub fn retry_after(mut self, after: Duration) -> Self {
-        self.retry_after = Some(after);
-        self
+    pub fn retry_after(self, after: Duration) -> Self {
+        Self { retry_after: Some(after), ..self }
     }
 
     /// True if the same request may succeed later, or at another server.

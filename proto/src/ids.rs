@@ -1,27 +1,13 @@
 //! Newtypes of the ids that travel between processes.
 
-use std::fmt;
+use derive_more::{Display, From, Into};
 
 macro_rules! id {
     ($(#[$doc:meta])* $name:ident($inner:ty), $prefix:literal) => {
         $(#[$doc])*
-        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Display, From, Into)]
+        #[display("{}{_0}", $prefix)]
         pub struct $name(pub $inner);
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, concat!($prefix, "{}"), self.0)
-            }
-        }
-        impl From<$inner> for $name {
-            fn from(value: $inner) -> Self {
-                Self(value)
-            }
-        }
-        impl From<$name> for $inner {
-            fn from(value: $name) -> Self {
-                value.0
-            }
-        }
     };
 }
 
@@ -72,18 +58,13 @@ id!(
 );
 
 /// A placement group: the unit of replication.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
+#[display("{}.{index}", pool.0)]
 pub struct PgId {
     /// Pool of the placement group.
     pub pool: PoolId,
     /// Number within the pool.
     pub index: u32,
-}
-
-impl fmt::Display for PgId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.pool.0, self.index)
-    }
 }
 
 /// Number of virtual shards (15 bits of an ino).

@@ -32,7 +32,7 @@ pub mod token;
 mod unary;
 pub mod usage;
 
-pub use error::{Errno, Error, Reason};
+pub use error::{Errno, Error, Reason, Result};
 pub use ids::{ClientId, Epoch, Ino, OsdId, PgId, PoolId, Rank, RequestId, ShardId, SubtreeId};
 pub use name::{
     JOBS_PREFIX, MAX_NAME_BYTES, PREFETCH_PREFIX, UPLOADS_PREFIX, holds_uploads, is_file_name, shown, shown_end,

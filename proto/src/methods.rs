@@ -18,31 +18,33 @@ pub struct Rule {
 
 const CLUSTER: &str = "pando.mon.v1.ClusterService";
 const ADMIN: &str = "pando.mon.v1.AdminService";
+const OBJECTS: &str = "pando.osd.v1.ObjectService";
 const NAMESPACE: &str = "pando.mds.v1.NamespaceService";
 const SUBTREE: &str = "pando.mds.v1.SubtreeService";
 
 const ALL: &[Role] = &[Mon, Osd, Mds, Admin, Viewer, Client];
 const USERS_OF_FILES: &[Role] = &[Admin, Client];
 
+/// Lets these roles call these methods.
+const fn allow(service: &'static str, roles: &'static [Role], methods: &'static [&'static str]) -> Rule {
+    Rule { service, methods, roles, is_logged: false }
+}
+
+/// Like [`allow`], for methods that change the cluster.
+const fn allow_and_log(service: &'static str, roles: &'static [Role], methods: &'static [&'static str]) -> Rule {
+    Rule { is_logged: true, ..allow(service, roles, methods) }
+}
+
 const RULES: &[Rule] = &[
-    Rule { service: CLUSTER, methods: &["GetMap", "WatchMap"], roles: ALL, is_logged: false },
-    Rule {
-        service: CLUSTER,
-        methods: &["RegisterClient", "EndSession"],
-        roles: &[Mds, Admin, Client],
-        is_logged: false,
-    },
-    Rule { service: CLUSTER, methods: &["ReportUnreachable"], roles: USERS_OF_FILES, is_logged: false },
-    Rule { service: CLUSTER, methods: &["Heartbeat", "ReleaseLease"], roles: &[Osd, Mds], is_logged: false },
-    Rule {
-        service: CLUSTER,
-        methods: &["RegisterOsd", "ConfirmMember", "ConfirmUpload", "DemoteMember", "ReportHangingDisk"],
-        roles: &[Osd],
-        is_logged: false,
-    },
-    Rule {
-        service: CLUSTER,
-        methods: &[
+    allow(CLUSTER, ALL, &["GetMap", "WatchMap"]),
+    allow(CLUSTER, &[Mds, Admin, Client], &["RegisterClient", "EndSession"]),
+    allow(CLUSTER, USERS_OF_FILES, &["ReportUnreachable"]),
+    allow(CLUSTER, &[Osd, Mds], &["Heartbeat", "ReleaseLease"]),
+    allow(CLUSTER, &[Osd], &["RegisterOsd", "ConfirmMember", "ConfirmUpload", "DemoteMember", "ReportHangingDisk"]),
+    allow(
+        CLUSTER,
+        &[Mds],
+        &[
             "RegisterRank",
             "AllocateInos",
             "SplitSubtree",
@@ -60,44 +62,28 @@ const RULES: &[Rule] = &[
             "FinishTransactions",
             "FenceSession",
         ],
-        roles: &[Mds],
-        is_logged: false,
-    },
-    Rule { service: "pando.mon.v1.RecoveryService", methods: &["OfferMap"], roles: &[Osd], is_logged: false },
-    Rule {
-        service: "pando.mon.v1.RaftService",
-        methods: &["Deliver", "Propose", "GetRaftState"],
-        roles: &[Mon],
-        is_logged: false,
-    },
+    ),
+    allow("pando.mon.v1.RecoveryService", &[Osd], &["OfferMap"]),
+    allow("pando.mon.v1.RaftService", &[Mon], &["Deliver", "Propose", "GetRaftState"]),
     // A mon forwards these calls to the leader.
-    Rule { service: ADMIN, methods: &["GetStatus", "ListOsds"], roles: &[Mon, Mds, Admin, Viewer], is_logged: false },
-    Rule {
-        service: ADMIN,
-        methods: &["ListDecisions", "ExplainSubtree", "ListLoads", "ListSessions", "GetActivity", "GetHistory"],
-        roles: &[Mon, Admin, Viewer],
-        is_logged: false,
-    },
-    Rule {
-        service: ADMIN,
-        methods: &[
-            "ListPgs",
-            "ListRanks",
-            "ListSubtrees",
-            "ListSettings",
-            "GetSetting",
-            "GetAccessList",
-            "OpenConsole",
-        ],
-        roles: &[Admin, Viewer],
-        is_logged: false,
-    },
+    allow(ADMIN, &[Mon, Mds, Admin, Viewer], &["GetStatus", "ListOsds"]),
+    allow(
+        ADMIN,
+        &[Mon, Admin, Viewer],
+        &["ListDecisions", "ExplainSubtree", "ListLoads", "ListSessions", "GetActivity", "GetHistory"],
+    ),
+    allow(
+        ADMIN,
+        &[Admin, Viewer],
+        &["ListPgs", "ListRanks", "ListSubtrees", "ListSettings", "GetSetting", "GetAccessList", "OpenConsole"],
+    ),
     // A viewer sees no names of directories within subtrees.
-    Rule { service: ADMIN, methods: &["ListUsage", "ListNewestClones"], roles: &[Admin], is_logged: false },
-    Rule { service: ADMIN, methods: &["MoveSubtree", "SetStores"], roles: &[Mds, Admin], is_logged: true },
-    Rule {
-        service: ADMIN,
-        methods: &[
+    allow(ADMIN, &[Admin], &["ListUsage", "ListNewestClones"]),
+    allow_and_log(ADMIN, &[Mds, Admin], &["MoveSubtree", "SetStores"]),
+    allow_and_log(
+        ADMIN,
+        &[Admin],
+        &[
             "SetSetting",
             "RemoveOsd",
             "RemoveRank",
@@ -120,31 +106,20 @@ const RULES: &[Rule] = &[
             "AddUser",
             "Revoke",
         ],
-        roles: &[Admin],
-        is_logged: true,
-    },
-    Rule {
-        service: "pando.osd.v1.RecordService",
-        methods: &["Commit", "RaiseFence", "Get", "Scan", "Stream"],
-        roles: &[Mds, Admin],
-        is_logged: false,
-    },
-    Rule {
-        service: "pando.osd.v1.ObjectService",
-        methods: &["Write", "Trim", "Read", "Stat", "List", "Stream"],
-        roles: &[Mds, Admin, Client],
-        is_logged: false,
-    },
-    Rule { service: "pando.osd.v1.ObjectService", methods: &["ListCopies"], roles: &[Admin], is_logged: false },
-    Rule { service: "pando.osd.v1.ObjectService", methods: &["Thin"], roles: &[Mds], is_logged: false },
-    Rule { service: "pando.osd.v1.ReplicationService", methods: &["Replicate"], roles: &[Osd], is_logged: false },
-    Rule { service: "pando.mds.v1.SessionService", methods: &["Stream"], roles: USERS_OF_FILES, is_logged: false },
-    Rule { service: "pando.mds.v1.LeaseService", methods: &["Stream"], roles: USERS_OF_FILES, is_logged: false },
+    ),
+    allow("pando.osd.v1.RecordService", &[Mds, Admin], &["Commit", "RaiseFence", "Get", "Scan", "Stream"]),
+    allow(OBJECTS, &[Mds, Admin, Client], &["Write", "Trim", "Read", "Stat", "List", "Stream"]),
+    allow(OBJECTS, &[Admin], &["ListCopies"]),
+    allow(OBJECTS, &[Mds], &["Thin"]),
+    allow("pando.osd.v1.ReplicationService", &[Osd], &["Replicate"]),
+    allow("pando.mds.v1.SessionService", USERS_OF_FILES, &["Stream"]),
+    allow("pando.mds.v1.LeaseService", USERS_OF_FILES, &["Stream", "RenewStreams"]),
     // A rank removes the clones that have ended (R128).
-    Rule { service: NAMESPACE, methods: &["Stat", "Batch"], roles: &[Mds, Admin, Client], is_logged: false },
-    Rule {
-        service: NAMESPACE,
-        methods: &[
+    allow(NAMESPACE, &[Mds, Admin, Client], &["Stat", "Batch"]),
+    allow(
+        NAMESPACE,
+        USERS_OF_FILES,
+        &[
             "SetAttr",
             "Access",
             "Open",
@@ -185,39 +160,17 @@ const RULES: &[Rule] = &[
             "SetExpiry",
             "ChangeClone",
         ],
-        roles: USERS_OF_FILES,
-        is_logged: false,
-    },
+    ),
     // A mon asks on behalf of an administrator.
-    Rule {
-        service: "pando.mds.v1.NamespaceService",
-        methods: &["GetUsage", "ListClones"],
-        roles: &[Mon, Admin, Client],
-        is_logged: false,
-    },
-    Rule {
-        service: "pando.mds.v1.CacheService",
-        methods: &["GetCacheStatus"],
-        roles: &[Admin, Viewer],
-        is_logged: false,
-    },
-    Rule { service: SUBTREE, methods: &["Split", "Merge"], roles: &[Mds, Admin], is_logged: true },
-    Rule { service: SUBTREE, methods: &["Repair"], roles: &[Admin], is_logged: true },
-    Rule { service: SUBTREE, methods: &["Import", "Prepare", "Synchronize"], roles: &[Mds], is_logged: false },
-    Rule { service: SUBTREE, methods: &["AwaitMap"], roles: &[Mds, Admin], is_logged: false },
-    Rule { service: "grpc.health.v1.Health", methods: &["Check", "Watch"], roles: ALL, is_logged: false },
-    Rule {
-        service: "grpc.reflection.v1.ServerReflection",
-        methods: &["ServerReflectionInfo"],
-        roles: ALL,
-        is_logged: false,
-    },
-    Rule {
-        service: "grpc.reflection.v1alpha.ServerReflection",
-        methods: &["ServerReflectionInfo"],
-        roles: ALL,
-        is_logged: false,
-    },
+    allow(NAMESPACE, &[Mon, Admin, Client], &["GetUsage", "ListClones"]),
+    allow("pando.mds.v1.CacheService", &[Admin, Viewer], &["GetCacheStatus"]),
+    allow_and_log(SUBTREE, &[Mds, Admin], &["Split", "Merge"]),
+    allow_and_log(SUBTREE, &[Admin], &["Repair"]),
+    allow(SUBTREE, &[Mds], &["Import", "Prepare", "Synchronize"]),
+    allow(SUBTREE, &[Mds, Admin], &["AwaitMap"]),
+    allow("grpc.health.v1.Health", ALL, &["Check", "Watch"]),
+    allow("grpc.reflection.v1.ServerReflection", ALL, &["ServerReflectionInfo"]),
+    allow("grpc.reflection.v1alpha.ServerReflection", ALL, &["ServerReflectionInfo"]),
 ];
 
 /// Returns the rule for the path of a call, such as `/pando.mon.v1.AdminService/GetStatus`.

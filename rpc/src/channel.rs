@@ -43,10 +43,7 @@ impl Keepalive {
 /// Returns whether the daemon behind a channel answers a health check. Waits until the connection fails otherwise.
 pub async fn answers(channel: Channel) -> bool {
     let request = HealthCheckRequest { service: String::new() };
-    match HealthClient::new(channel).check(request).await {
-        Ok(_) => true,
-        Err(status) => status.code() == Code::Unimplemented,
-    }
+    HealthClient::new(channel).check(request).await.err().is_none_or(|status| status.code() == Code::Unimplemented)
 }
 
 /// Creates a connection to `host:port`. It opens at the first call, and opens again after it broke.
@@ -61,10 +58,8 @@ pub fn channel(net: &Arc<dyn Net>, address: &str) -> Result<Channel, pando_proto
 /// Errors: as [`channel`].
 pub fn channel_with(net: &Arc<dyn Net>, address: &str, keepalive: Keepalive) -> Result<Channel, pando_proto::Error> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
-        pando_proto::Error::new(
-            pando_proto::Reason::InvalidRequest,
-            format!("`{address}` is no address of the form host:port: {error}"),
-        )
+        let message = format!("`{address}` is no address of the form host:port: {error}");
+        pando_proto::Error::new(pando_proto::Reason::InvalidRequest, message)
     })?;
     let net = Arc::clone(net);
     let connector = tower::service_fn(move |uri: Uri| {

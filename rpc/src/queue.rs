@@ -65,7 +65,7 @@ pub fn coalescing<T>(capacity: usize, max_chunk: usize) -> (Sender<T>, Receiver<
 /// Splits items into frames, in order. The weights of a frame's items add up to `limit` at most, but an item with a
 /// larger weight gets a frame of its own.
 pub fn cut<T>(items: Vec<T>, limit: usize, weight: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
-    let (mut frames, mut last, mut total) = (Vec::new(), Vec::new(), 0);
+    let (mut frames, mut last, mut total) = (Vec::new(), Vec::with_capacity(items.len()), 0);
     for item in items {
         let weight = weight(&item);
         if total > 0 && total + weight > limit {

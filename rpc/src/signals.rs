@@ -72,12 +72,7 @@ pub fn limit_stop_time(shutdown: Shutdown) -> io::Result<()> {
         StopSignals::watch()?
     };
     let watch = move || {
-        runtime.block_on(async {
-            tokio::select! {
-                _ = signals.next() => {}
-                () = shutdown.stopped() => {}
-            }
-        });
+        runtime.block_on(shutdown.run_until_stopped(signals.next()));
         std::thread::sleep(STOP_TIMEOUT);
         std::thread::spawn(|| {
             tracing::error!("the stop takes more than {STOP_TIMEOUT:?}, so the process exits now: check its disk")

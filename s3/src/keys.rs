@@ -104,10 +104,8 @@ impl KeyDirectory {
         let files = files
             .map_err(|error| format!("{}: {error}; `pando s3 key add` makes a directory of keys", shown(&self.0)))?;
         let names = files.iter().filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(SUFFIX)?.to_owned()));
-        Ok(names
-            .filter(|name| is_name(name))
-            .filter_map(|name| Some((name.clone(), self.read(&name).transpose()?)))
-            .collect())
+        let valid = names.filter(|name| is_name(name));
+        Ok(valid.filter_map(|name| Some((name.clone(), self.read(&name).transpose()?))).collect())
     }
 
     /// Reads a key, if it exists.

@@ -187,6 +187,7 @@ impl Service {
         let mut builder = new_builder();
         builder.set_auth(handlers.clone());
         builder.set_access(handlers.clone());
+        let time_help = "Time until the response headers are sent.";
         Self {
             library: builder.build(),
             unguarded: new_builder().build(),
@@ -195,11 +196,7 @@ impl Service {
             origins: Origins(origins),
             documents,
             chunks: Memory::new(request_body::BUDGET_BYTES.max(half_budget)),
-            durations: metrics.histograms(
-                "request_duration_seconds",
-                "Time until the response headers are sent.",
-                "operation",
-            ),
+            durations: metrics.histograms("request_duration_seconds", time_help, "operation"),
             answers: metrics.counters("answers_total", "Answers by their HTTP status.", "status"),
             read_bytes: metrics.counter("read_bytes_total", "Lengths of the objects and ranges in answers."),
             written_bytes: metrics

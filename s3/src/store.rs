@@ -24,7 +24,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use lru::LruCache;
-use pando_client::internal::{Node, RemovalPurpose, removing_for};
+use pando_client::internal::{Node, NoneIf, RemovalPurpose, removing_for};
 use pando_client::{Client, Digest, Errno};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
@@ -143,10 +143,8 @@ impl Bucket {
 
     /// Returns true if the user may read and search a directory.
     async fn may_enter(&self, dir: &str) -> Result<bool> {
-        match self.client.access(self.path(dir), MAY_READ_AND_SEARCH).await {
-            Err(error) if error.errno() == Errno::EACCES => Ok(false),
-            outcome => Ok(if_present(outcome)?.is_some()),
-        }
+        let checked = self.client.access(self.path(dir), MAY_READ_AND_SEARCH).await;
+        Ok(if_present(checked.none_if(&[Errno::EACCES]))?.flatten().is_some())
     }
 
     /// Returns the attributes of the bucket's directory.

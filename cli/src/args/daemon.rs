@@ -91,7 +91,6 @@ pub enum MonCommand {
     /// Add a mon, which joins when you start it with an empty data directory. Aim for 3 or 5 mons.
     Add {
         /// Number of the new mon.
-        #[arg(value_name = "MON")]
         mon: u64,
         /// Address at which other daemons and clients reach the mon.
         #[arg(value_name = "HOST:PORT")]
@@ -100,13 +99,11 @@ pub enum MonCommand {
     /// Remove a mon from the cluster. A majority must still be running without it.
     Rm {
         /// Number of the mon.
-        #[arg(value_name = "MON")]
         mon: u64,
     },
     /// Declare a mon's data directory lost, so that it can rejoin with an empty one.
     Replace {
         /// Number of the mon.
-        #[arg(value_name = "MON")]
         mon: u64,
     },
 }

@@ -322,9 +322,7 @@ impl MountArgs {
             },
         };
         path.extend(
-            self.options
-                .iter()
-                .filter_map(|option| Some(option.trim().strip_prefix("subdir=")?.trim_start_matches('/'))),
+            self.each_option().filter_map(|option| Some(option.strip_prefix("subdir=")?.trim_start_matches('/'))),
         );
         (mons, path)
     }

@@ -19,7 +19,7 @@ use rustix::process::geteuid;
 
 use super::{config, mount, snapshot, umount};
 use crate::args::{BackupArgs, UmountArgs};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output::text_of;
 use crate::session::{Session, finish};
 
@@ -33,7 +33,7 @@ const STOP_WAIT: Duration = Duration::from_secs(5);
 
 /// Returns the mount point of a backup, and the place of the files in it, which has the name of the directory. Both are the same
 /// for all snapshots of the directory, because restic and tar compare paths.
-fn places(args: &BackupArgs) -> Result<(PathBuf, PathBuf), Failure> {
+fn places(args: &BackupArgs) -> Result<(PathBuf, PathBuf)> {
     let base = match (&args.at, std::env::var_os("XDG_RUNTIME_DIR")) {
         (Some(dir), _) => std::path::absolute(dir).map_err(|error| Failure::local(dir, &error))?,
         _ if geteuid().is_root() => PathBuf::from("/run"),
@@ -58,7 +58,7 @@ fn places(args: &BackupArgs) -> Result<(PathBuf, PathBuf), Failure> {
 }
 
 /// Creates the mount point.
-fn prepare(place: &Path) -> Result<(), Failure> {
+fn prepare(place: &Path) -> Result<()> {
     // A killed backup leaves its mount.
     umount::run(&UmountArgs { dir: place.to_owned(), lazy: true, force: false, if_dead: true })?;
     let local = |error| Failure::local(place, &error);
@@ -75,7 +75,7 @@ fn prepare(place: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-pub async fn run(session: &Session, args: &BackupArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: &BackupArgs) -> Result<()> {
     let signals = Signals::block().map_err(signal_failure)?;
     let client = tokio::select! {
         client = session.client() => client?,
@@ -89,7 +89,7 @@ fn signal_failure(error: io::Error) -> Failure {
     Failure::local("signals", &error)
 }
 
-async fn back_up(session: &Session, client: &Client, args: &BackupArgs, signals: &Signals) -> Result<(), Failure> {
+async fn back_up(session: &Session, client: &Client, args: &BackupArgs, signals: &Signals) -> Result<()> {
     let found = client.metadata(&args.dir).await?;
     let (place, files) = places(args)?;
     prepare(&place)?;

@@ -12,11 +12,11 @@ use pando_proto::{Ino, Rank, SubtreeId, mon};
 use serde_json::{Value, json};
 
 use crate::args::BalancerCommand;
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output;
 use crate::session::Session;
 
-pub async fn run(session: &Session, command: BalancerCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: BalancerCommand) -> Result<()> {
     match command {
         BalancerCommand::Log { limit } => log(session, limit).await,
         BalancerCommand::Off => set(session, settings::BALANCER_OFF).await,
@@ -25,12 +25,12 @@ pub async fn run(session: &Session, command: BalancerCommand) -> Result<(), Fail
     }
 }
 
-async fn set(session: &Session, mode: u64) -> Result<(), Failure> {
+async fn set(session: &Session, mode: u64) -> Result<()> {
     let epoch = session.admin()?.set_setting(settings::BALANCER_MODE, &mode.to_string()).await?;
     session.confirm(json!({"mode": mode, "map_epoch": epoch.0}))
 }
 
-async fn log(session: &Session, limit: u32) -> Result<(), Failure> {
+async fn log(session: &Session, limit: u32) -> Result<()> {
     let decisions = session.admin()?.list_decisions(limit).await?;
     for decision in decisions {
         if session.json {

@@ -18,9 +18,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
+use strum::VariantArray as _;
 
 use crate::args::BenchArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::interrupts::Interrupts;
 use crate::session::Session;
 use side::{Side, Test};
@@ -29,7 +30,7 @@ use tree::Tree;
 
 const MAX_ROUNDS: usize = 5;
 /// Shares into which the time is divided: for all steps in both directories, and for what is not measured.
-const SHARES: u32 = 2 * (Test::ALL.len() as u32 - 1 + Test::Unpack.shares() + 3);
+const SHARES: u32 = 2 * (Test::VARIANTS.len() as u32 - 1 + Test::Unpack.shares() + 3);
 const LARGE_FILE_BYTES: u64 = 256 << 20;
 /// Part of the free space that the large file may use.
 const LARGE_FILE_SHARE: u64 = 4;
@@ -45,7 +46,7 @@ struct Limits {
     step: Duration,
 }
 
-pub async fn run(session: &Session, args: BenchArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: BenchArgs) -> Result<()> {
     let mut interrupts = Interrupts::watch()?;
     let time = args.seconds;
     let limits = Limits { is_stopped: Arc::default(), step: time / SHARES };
@@ -65,7 +66,7 @@ pub async fn run(session: &Session, args: BenchArgs) -> Result<(), Failure> {
     Err(interrupted)
 }
 
-fn measure(args: &BenchArgs, time: Duration, limits: &Limits, is_json: bool) -> Result<Results, Failure> {
+fn measure(args: &BenchArgs, time: Duration, limits: &Limits, is_json: bool) -> Result<Results> {
     let start = Instant::now();
     let compared = args.compare.clone().unwrap_or_else(local_directory);
     let large_file = large_file_bytes(&[&args.dir, &compared])?;
@@ -76,10 +77,10 @@ fn measure(args: &BenchArgs, time: Duration, limits: &Limits, is_json: bool) -> 
     spinner.enable_steady_tick(TICK);
     for round in 0..MAX_ROUNDS {
         let begin = Instant::now();
-        for test in Test::ALL {
+        for &test in Test::VARIANTS {
             // The directories take turns in being first.
             for side in [round % 2, 1 - round % 2] {
-                spinner.set_message(format!("round {}: {} in {}", round + 1, test.name(), sides[side].dir.display()));
+                spinner.set_message(format!("round {}: {test} in {}", round + 1, sides[side].dir.display()));
                 if let Some(rate) = sides[side].run(test, limits)? {
                     results.add(test, side, rate);
                 }
@@ -104,7 +105,7 @@ fn local_directory() -> PathBuf {
 
 /// Returns the size of the large file: less than usual if one of the directories has little space. A multiple of the
 /// block size.
-fn large_file_bytes(dirs: &[&Path]) -> Result<u64, Failure> {
+fn large_file_bytes(dirs: &[&Path]) -> Result<u64> {
     let mut bytes = LARGE_FILE_BYTES;
     for dir in dirs {
         let space = rustix::fs::statvfs(*dir).map_err(|error| Failure::local(dir, &error.into()))?;

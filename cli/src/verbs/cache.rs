@@ -10,11 +10,11 @@ use pando_proto::{Error, Rank, Reason};
 use serde_json::{Value, json};
 
 use crate::args::CacheArgs;
-use crate::failure::{Failure, Failures};
+use crate::failure::{Failure, Failures, Result};
 use crate::output::{self, bytes_text};
 use crate::session::Session;
 
-pub async fn run(session: &Session, args: CacheArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: CacheArgs) -> Result<()> {
     let ranks = session.admin()?.list_ranks().await?;
     let asked = |rank: &&mon::Rank| args.rank.map_or(rank.state() == RankState::Up, |asked| rank.rank == asked);
     let asked: Vec<_> = ranks.iter().filter(asked).collect();
@@ -34,7 +34,7 @@ pub async fn run(session: &Session, args: CacheArgs) -> Result<(), Failure> {
     failures.finish()
 }
 
-async fn status(session: &Session, rank: &mon::Rank) -> Result<GetCacheStatusResponse, Failure> {
+async fn status(session: &Session, rank: &mon::Rank) -> Result<GetCacheStatusResponse> {
     let mut client = CacheServiceClient::new(pando_rpc::channel(&session.net()?, &rank.address)?);
     let answer = client.get_cache_status(GetCacheStatusRequest {});
     let problem = match tokio::time::timeout(session.call_limit(), answer).await {
@@ -91,7 +91,7 @@ fn limit_row(limit: &DirectoryInlineLimit) -> Vec<String> {
     vec![text, output::shown(&limit.path)]
 }
 
-fn print(found: &[GetCacheStatusResponse]) -> Result<(), Failure> {
+fn print(found: &[GetCacheStatusResponse]) -> Result<()> {
     let mut rows = Vec::new();
     for status in found {
         let rank = Rank(status.rank).to_string();
@@ -111,10 +111,8 @@ fn print(found: &[GetCacheStatusResponse]) -> Result<(), Failure> {
             ]);
         }
     }
-    output::table(
-        &["RANK", "KIND", "MEMORY", "RECORDS", "HITS", "MISSES", "EVICTED", "MISSES SAVED BY 1 MiB MORE"],
-        &rows,
-    )?;
+    let head = ["RANK", "KIND", "MEMORY", "RECORDS", "HITS", "MISSES", "EVICTED", "MISSES SAVED BY 1 MiB MORE"];
+    output::table(&head, &rows)?;
     let mut rows: Vec<_> = found.iter().flat_map(|status| &status.inline_limits).map(limit_row).collect();
     if rows.is_empty() {
         return Ok(());

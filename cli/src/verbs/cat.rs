@@ -6,18 +6,18 @@ use std::path::Path;
 use pando_client::Client;
 
 use crate::args::CatArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::session::Session;
 use crate::verbs::on_each;
 
 /// Number of bytes in one read.
 const CHUNK: usize = 8 << 20;
 
-pub async fn run(_: &Session, client: &Client, args: &CatArgs) -> Result<(), Failure> {
+pub async fn run(_: &Session, client: &Client, args: &CatArgs) -> Result<()> {
     on_each(&args.paths, async |path| to_stdout(client, path).await).await
 }
 
-pub async fn to_stdout(client: &Client, path: &Path) -> Result<(), Failure> {
+pub async fn to_stdout(client: &Client, path: &Path) -> Result<()> {
     let at = |error| Failure::from(error).at(path);
     let file = client.open(path).await?;
     let mut offset = 0;

@@ -3,10 +3,10 @@
 use pando_client::Client;
 
 use crate::args::ChmodArgs;
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::session::Session;
 use crate::verbs::on_each;
 
-pub async fn run(_: &Session, client: &Client, args: ChmodArgs) -> Result<(), Failure> {
+pub async fn run(_: &Session, client: &Client, args: ChmodArgs) -> Result<()> {
     on_each(&args.paths, async |path| Ok(client.set_permissions(path, args.mode).await?)).await
 }

@@ -11,12 +11,12 @@ use std::path::Path;
 use pando_client::{Client, CloneLifetime, CloneOptions};
 
 use crate::args::CloneArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output::{object_with, text_of};
 use crate::session::Session;
 use crate::tree_copy::Report;
 
-pub async fn run(session: &Session, client: &Client, args: &CloneArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, args: &CloneArgs) -> Result<()> {
     let from = args.from.as_deref().unwrap_or(Path::new("/"));
     if args.list {
         return list::run(session, client, from).await;

@@ -22,7 +22,7 @@ use pando_proto::{Epoch, Errno};
 
 use self::format::{Config, Directory, ExpiryConfig, FORMAT, Schedule, UserConfig};
 use crate::args::{ConfigCommand, QuotaLimits, RightArgs};
-use crate::failure::{Failure, Failures};
+use crate::failure::{Failure, Failures, Result};
 use crate::mount_paths;
 use crate::output::{self, bytes_text, shown, text_of};
 use crate::session::Session;
@@ -31,7 +31,7 @@ use crate::verbs::user;
 /// Largest file that an import reads. An export needs about 100 bytes for each user and each right.
 const MAX_FILE_BYTES: u64 = 32 << 20;
 
-pub async fn run(session: &Session, command: ConfigCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: ConfigCommand) -> Result<()> {
     match command {
         ConfigCommand::Export => {
             session.with_client(async |_, client, ()| output::line(export(session, client).await?), ()).await
@@ -41,7 +41,7 @@ pub async fn run(session: &Session, command: ConfigCommand) -> Result<(), Failur
 }
 
 /// Returns the configuration of the cluster as JSON.
-pub async fn export(session: &Session, client: &Client) -> Result<String, Failure> {
+pub async fn export(session: &Session, client: &Client) -> Result<String> {
     let admin = session.admin()?;
     let access = admin.access_list().await?;
     let map = session.mon()?.get_map(Epoch(0)).await?;
@@ -49,6 +49,7 @@ pub async fn export(session: &Session, client: &Client) -> Result<String, Failur
     let mut directories = Vec::new();
     for (id, subtree) in &map.subtrees {
         let of_user = |(name, user): &(&String, User)| Some(((*name).clone(), (*user.rights.get(id)?).into()));
+        let locked = map.snapshots_of(*id).filter(|it| map.has_own_lock(it));
         let directory = Directory {
             max_bytes: subtree.quota.bytes,
             max_files: subtree.quota.files,
@@ -62,11 +63,7 @@ pub async fn export(session: &Session, client: &Client) -> Result<String, Failur
                 .schedule_of(*id)
                 .map(|it| Schedule { every_seconds: it.every_seconds, keep_seconds: it.keep_seconds }),
             is_schedule_locked: map.is_schedule_locked(*id),
-            locked_snapshots: map
-                .snapshots_of(*id)
-                .filter(|it| map.has_own_lock(it))
-                .map(|it| it.name.clone())
-                .collect(),
+            locked_snapshots: locked.map(|it| it.name.clone()).collect(),
             expiry: subtree.expiry.as_deref().map(ExpiryConfig::from),
             rights: users.iter().filter_map(of_user).collect(),
             ..Directory::default()
@@ -92,7 +89,7 @@ pub async fn export(session: &Session, client: &Client) -> Result<String, Failur
     text.map_err(|error| Failure::Local(error.to_string()))
 }
 
-fn read(file: &Path) -> Result<Config, Failure> {
+fn read(file: &Path) -> Result<Config> {
     let local = |error| Failure::local(file, &error);
     let source: Box<dyn Read> =
         if file == Path::new("-") { Box::new(std::io::stdin()) } else { Box::new(File::open(file).map_err(local)?) };
@@ -111,7 +108,7 @@ fn read(file: &Path) -> Result<Config, Failure> {
 }
 
 /// Applies all parts. An error in one does not stop the others.
-async fn import(session: &Session, client: &Client, (config, yes): (Config, bool)) -> Result<(), Failure> {
+async fn import(session: &Session, client: &Client, (config, yes): (Config, bool)) -> Result<()> {
     for directory in &config.directories {
         mount_paths::check_plain(&directory.path.to_path())?;
     }
@@ -187,7 +184,7 @@ async fn import_rules(
     yes: bool,
     mut failed_dirs: Vec<PathBuf>,
     failures: &mut Failures,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let mut rules = Vec::from_iter(directories.iter().filter_map(|it| Some((it.path.to_path(), it.expiry.as_ref()?))));
     rules.sort_by_key(|(path, _)| Reverse(path.components().count()));
     for (path, rule) in rules {
@@ -204,7 +201,7 @@ async fn import_rules(
     Ok(())
 }
 
-async fn import_directory(client: &Client, wanted: &Directory) -> Result<(), Failure> {
+async fn import_directory(client: &Client, wanted: &Directory) -> Result<()> {
     let path = wanted.path.to_path();
     // A user may have put a symlink where the directory was.
     match user::walk_without_links(client, &path).await {
@@ -237,7 +234,7 @@ async fn import_directory(client: &Client, wanted: &Directory) -> Result<(), Fai
     import_locks(client, &path, wanted).await
 }
 
-async fn import_locks(client: &Client, path: &Path, wanted: &Directory) -> Result<(), Failure> {
+async fn import_locks(client: &Client, path: &Path, wanted: &Directory) -> Result<()> {
     if wanted.is_schedule_locked {
         client.lock_schedule(path).await?;
     }

@@ -6,14 +6,14 @@ use pando_mon_client::MonClient;
 use pando_proto::mon::OpenConsoleResponse;
 use serde_json::json;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output;
 use crate::session::Session;
 
 /// Time for the answer of each further mon.
 const OTHER_MON_LIMIT: Duration = Duration::from_secs(2);
 
-pub async fn run(session: &Session) -> Result<(), Failure> {
+pub async fn run(session: &Session) -> Result<()> {
     let console = find(session).await?;
     let expires = (!console.ticket.is_empty()).then_some(console.expires);
     if session.json {
@@ -27,7 +27,7 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
 }
 
 /// Returns the console of the first mon that has one.
-pub async fn find(session: &Session) -> Result<OpenConsoleResponse, Failure> {
+pub async fn find(session: &Session) -> Result<OpenConsoleResponse> {
     let first = session.admin()?.open_console().await?;
     if !first.url.is_empty() {
         return Ok(first);

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use pando_csi::NodeOptions;
 
 use crate::args::{CsiCommand, MountArgs};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::interrupts::Interrupts;
 use crate::session::Session;
 
-pub async fn run(session: &Session, command: CsiCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: CsiCommand) -> Result<()> {
     let mut interrupts = Interrupts::watch()?;
     let stop = async { drop(interrupts.next().await) };
     match command {
@@ -21,29 +21,21 @@ pub async fn run(session: &Session, command: CsiCommand) -> Result<(), Failure> 
         CsiCommand::Mounter { socket, credentials_dir, cache_dir, cache_dir_bytes } => {
             let mut options = Vec::from_iter(cache_dir.map(|dir| format!("cache_dir={dir}")));
             options.extend(cache_dir_bytes.map(|bytes| format!("cache_dir_bytes={bytes}")));
-            pando_csi::run_mounter(
-                &socket,
-                credentials_dir,
-                options,
-                session.call_limit(),
-                MountArgs::check_options,
-                stop,
-            )
-            .await
-            .map_err(local)
+            let (limit, check) = (session.call_limit(), MountArgs::check_options);
+            pando_csi::run_mounter(&socket, credentials_dir, options, limit, check, stop).await.map_err(local)
         }
     }
 }
 
 /// Ends a process between any two steps. Kubernetes repeats the calls that were under way.
-async fn until(stop: impl Future<Output = ()>, work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+async fn until(stop: impl Future<Output = ()>, work: impl Future<Output = Result<()>>) -> Result<()> {
     tokio::select! {
         ended = work => ended,
         () = stop => Ok(()),
     }
 }
 
-async fn controller(session: &Session, socket: &Path, root: PathBuf) -> Result<(), Failure> {
+async fn controller(session: &Session, socket: &Path, root: PathBuf) -> Result<()> {
     // Only an administrator sets quotas, and sees which volumes are mounted.
     if let Some(user) = session.net()?.identity().filter(|identity| !identity.name.starts_with("admin.")) {
         return Err(Failure::Usage(format!(

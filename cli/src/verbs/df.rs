@@ -7,11 +7,11 @@ use pando_proto::mon::PoolOutlook;
 use pando_proto::{OsdId, PoolId};
 use serde_json::json;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output::{self, bytes_text};
 use crate::session::{Session, finish};
 
-pub async fn run(session: &Session) -> Result<(), Failure> {
+pub async fn run(session: &Session) -> Result<()> {
     let client = session.client().await?;
     let stats = client.statfs().await.map_err(Failure::from);
     let map = client.map();

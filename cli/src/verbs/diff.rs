@@ -6,12 +6,12 @@ use pando_client::{Client, DifferenceKind, Errno, FileKind};
 use pando_proto::snapshots::{DIRECTORY, check_name, number_in};
 
 use crate::args::DiffArgs;
-use crate::failure::{Failure, Failures};
+use crate::failure::{Failure, Failures, Result};
 use crate::output::{self, kind_word, object_with, text_of};
 use crate::session::Session;
 use crate::{snapshot_paths, subtrees};
 
-pub async fn run(session: &Session, args: DiffArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: DiffArgs) -> Result<()> {
     if args.old.is_none() && snapshot_paths::split(&args.dir).is_none() {
         return session.with_client(diff_with_source, args.dir).await;
     }
@@ -20,7 +20,7 @@ pub async fn run(session: &Session, args: DiffArgs) -> Result<(), Failure> {
 }
 
 /// Compares a clone with its source. If that was a snapshot which has ended, its directory stands for it.
-async fn diff_with_source(session: &Session, client: &Client, dir: PathBuf) -> Result<(), Failure> {
+async fn diff_with_source(session: &Session, client: &Client, dir: PathBuf) -> Result<()> {
     let clone = subtrees::without_links(client, &dir).await?;
     let clones = client.clones(&clone).await?;
     let source = clones.into_iter().find(|found| found.path == clone).and_then(|found| found.source);
@@ -44,7 +44,7 @@ async fn diff_with_source(session: &Session, client: &Client, dir: PathBuf) -> R
 }
 
 /// Returns the paths of the old and the new tree.
-fn trees_of(args: &DiffArgs) -> Result<[PathBuf; 2], Failure> {
+fn trees_of(args: &DiffArgs) -> Result<[PathBuf; 2]> {
     let (dir, old, new) = match (snapshot_paths::split(&args.dir), &args.old, &args.new) {
         (Some((dir, name)), new, None) => (dir, name, new),
         (_, Some(old), new) => (args.dir.as_path(), old.as_str(), new),
@@ -62,7 +62,7 @@ fn trees_of(args: &DiffArgs) -> Result<[PathBuf; 2], Failure> {
     Ok([path_of(old)?, new.as_deref().map_or_else(|| Ok(dir.to_owned()), path_of)?])
 }
 
-async fn diff(session: &Session, client: &Client, [old, new]: [PathBuf; 2]) -> Result<(), Failure> {
+async fn diff(session: &Session, client: &Client, [old, new]: [PathBuf; 2]) -> Result<()> {
     let (differences, denied) = client.diff_readable(old, new).await?;
     for difference in differences {
         let (mark, word) = match difference.kind {

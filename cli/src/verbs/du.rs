@@ -18,12 +18,12 @@ use pando_client::{Client, FileKind, SnapshotUsage, Visitor, WalkEntry};
 use serde_json::json;
 
 use crate::args::DuArgs;
-use crate::failure::{Failure, Failures};
+use crate::failure::{Failure, Failures, Result};
 use crate::output::{self, bytes_text};
 use crate::session::Session;
 use crate::snapshot_usage;
 
-pub async fn run(session: &Session, client: &Client, args: DuArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, args: DuArgs) -> Result<()> {
     match args {
         DuArgs { fast: true, .. } => fast::show(client, &args, session.json).await,
         DuArgs { track: true, .. } | DuArgs { untrack: true, .. } => fast::track(session, client, &args).await,
@@ -31,7 +31,7 @@ pub async fn run(session: &Session, client: &Client, args: DuArgs) -> Result<(),
     }
 }
 
-async fn all(client: &Client, args: &DuArgs, json: bool) -> Result<(), Failure> {
+async fn all(client: &Client, args: &DuArgs, json: bool) -> Result<()> {
     let max_depth = if args.summarize { 0 } else { args.max_depth.unwrap_or(usize::MAX) };
     let mut summer = Summer {
         printer: Printer { json, exact: args.bytes, beside: None },
@@ -85,7 +85,7 @@ impl Visitor for Summer {
     type Dir = Rc<Line>;
     type Error = Failure;
 
-    fn visit(&mut self, found: &WalkEntry, parent: Option<&Rc<Line>>) -> Result<Option<Rc<Line>>, Failure> {
+    fn visit(&mut self, found: &WalkEntry, parent: Option<&Rc<Line>>) -> Result<Option<Rc<Line>>> {
         let is_directory = found.kind == FileKind::Directory;
         let attributes = found.metadata.as_ref();
         let counts = attributes.is_none_or(|file| is_directory || file.nlink() < 2 || self.linked.insert(file.ino()));
@@ -106,11 +106,11 @@ impl Visitor for Summer {
         Ok(None)
     }
 
-    fn fail(&mut self, error: pando_client::Error) -> Result<(), Failure> {
+    fn fail(&mut self, error: pando_client::Error) -> Result<()> {
         self.failures.note(Err(error.into()))
     }
 
-    fn leave(&mut self, dir: Rc<Line>) -> Result<(), Failure> {
+    fn leave(&mut self, dir: Rc<Line>) -> Result<()> {
         let mut next = Some(dir);
         while let Some(line) = next.and_then(Rc::into_inner) {
             let totals = line.totals.get();
@@ -162,7 +162,7 @@ struct Printer {
 
 impl Printer {
     /// `is_complete` is set for counted totals.
-    fn print(&self, path: &Path, totals: Totals, is_complete: Option<bool>) -> Result<(), Failure> {
+    fn print(&self, path: &Path, totals: Totals, is_complete: Option<bool>) -> Result<()> {
         let beside = self.beside.as_ref().filter(|beside| beside.path == path && totals.directories > 0);
         let path = path.as_os_str().as_bytes();
         if self.json {

@@ -21,14 +21,14 @@ use pando_proto::{Epoch, Error, Reason, shown};
 use serde_json::{Map, Value, json};
 
 use crate::args::{Consent, ExpiryCommand, ExpiryLimits};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output::{self, bytes_text, object_with, text_of, time_text};
 use crate::session::Session;
 
 /// The files that a change names before it is made.
 const MAX_NAMED_FILES: usize = 20;
 
-pub async fn run(session: &Session, client: &Client, command: ExpiryCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, command: ExpiryCommand) -> Result<()> {
     match command {
         ExpiryCommand::Set { dir, limits, consent } => {
             change(session, client, (&dir, &expiry::read(client, &dir).await?), limits, consent).await
@@ -58,7 +58,7 @@ fn request_of(ExpiryLimits { age, size }: ExpiryLimits) -> SetExpiryRequest {
     SetExpiryRequest { ages: age.map(rules_for), max_bytes: size, ..SetExpiryRequest::default() }
 }
 
-async fn own_rule(client: &Client, dir: &Path) -> Result<(GetExpiryResponse, Expiry), Failure> {
+async fn own_rule(client: &Client, dir: &Path) -> Result<(GetExpiryResponse, Expiry)> {
     let state = expiry::read(client, dir).await?;
     let Some(rule) = state.expiry.as_deref().cloned() else {
         let text = "has no expiry rule of its own: `pando expiry ls` lists the directories";
@@ -67,7 +67,7 @@ async fn own_rule(client: &Client, dir: &Path) -> Result<(GetExpiryResponse, Exp
     Ok((state, rule))
 }
 
-async fn readable_rules(session: &Session, client: &Client) -> Result<Vec<(PathBuf, GetExpiryResponse)>, Failure> {
+async fn readable_rules(session: &Session, client: &Client) -> Result<Vec<(PathBuf, GetExpiryResponse)>> {
     let map = session.mon()?.get_map(Epoch(0)).await?;
     let mut rules = Vec::new();
     for (id, _) in map.subtrees.iter().filter(|(_, subtree)| subtree.expiry.is_some()) {
@@ -113,7 +113,7 @@ fn warn_of_obstacle(dir: &Path, state: &GetExpiryResponse) {
 }
 
 /// Shows what is due at once, and fails unless the user agrees to it.
-fn confirm(session: &Session, dir: &Path, due: &Preview, is_agreed: bool, may_ask: bool) -> Result<(), Failure> {
+fn confirm(session: &Session, dir: &Path, due: &Preview, is_agreed: bool, may_ask: bool) -> Result<()> {
     if due.files.is_empty() && !due.is_partial {
         return Ok(());
     }
@@ -148,7 +148,7 @@ async fn due_after(
     state: &GetExpiryResponse,
     request: SetExpiryRequest,
     consent: Consent,
-) -> Result<Preview, Failure> {
+) -> Result<Preview> {
     let wanted = expiry::planned(client, state, request)?;
     match expiry::preview(client, state, wanted.as_ref()).await {
         // A damaged directory must not keep anybody from relaxing a rule.
@@ -167,7 +167,7 @@ pub async fn import(
     dir: &Path,
     request: SetExpiryRequest,
     yes: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let state = expiry::read(client, dir).await?;
     let due = due_after(client, &state, request.clone(), Consent { dry_run: false, yes }).await?;
     // The standard input may be the configuration.
@@ -181,7 +181,7 @@ async fn change(
     (dir, state): (&Path, &GetExpiryResponse),
     limits: ExpiryLimits,
     consent: Consent,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let due = due_after(client, state, request_of(limits), consent).await?;
     if consent.dry_run {
         return print_preview(session, dir, state, &due);
@@ -206,7 +206,7 @@ async fn change(
     Ok(())
 }
 
-fn list(session: &Session, rules: &[(PathBuf, GetExpiryResponse)]) -> Result<(), Failure> {
+fn list(session: &Session, rules: &[(PathBuf, GetExpiryResponse)]) -> Result<()> {
     if session.json {
         return rules.iter().try_for_each(|(dir, state)| output::object(rule_object(dir, state)));
     }
@@ -234,10 +234,6 @@ fn path_of(dir: &Path, due: &Preview, file: &Candidate) -> PathBuf {
     due.above.as_deref().unwrap_or(dir).join(OsStr::from_bytes(&file.path))
 }
 
-fn word_of(cause: Cause) -> &'static str {
-    if cause == Cause::Age { "age" } else { "size" }
-}
-
 fn summary(verb: &str, dir: &Path, due: &Preview) -> String {
     let place = match &due.above {
         Some(above) => format!("by the rule of {}", text_of(above)),
@@ -247,10 +243,10 @@ fn summary(verb: &str, dir: &Path, due: &Preview) -> String {
     format!("{verb} {place}: files {} ({}){rest}.", due.files.len(), bytes_text(bytes_of(due)))
 }
 
-fn print_files(dir: &Path, due: &Preview, most: usize) -> Result<(), Failure> {
+fn print_files(dir: &Path, due: &Preview, most: usize) -> Result<()> {
     let row = |(file, cause): &(Candidate, Cause)| {
         let path = text_of(&path_of(dir, due, file));
-        vec![word_of(*cause).to_owned(), time_text(file.arrived_at), bytes_text(file.size), path]
+        vec![cause.to_string(), time_text(file.arrived_at), bytes_text(file.size), path]
     };
     let rows = Vec::from_iter(due.files.iter().take(most).map(row));
     if !rows.is_empty() {
@@ -262,14 +258,14 @@ fn print_files(dir: &Path, due: &Preview, most: usize) -> Result<(), Failure> {
     }
 }
 
-fn print_preview(session: &Session, dir: &Path, state: &GetExpiryResponse, due: &Preview) -> Result<(), Failure> {
+fn print_preview(session: &Session, dir: &Path, state: &GetExpiryResponse, due: &Preview) -> Result<()> {
     let Kept { files: kept_files, unreadable_directories } = due.kept;
     if session.json {
         for (file, cause) in &due.files {
             let fields = [
                 ("size", file.size.into()),
                 ("arrived_at_ns", file.arrived_at.into()),
-                ("cause", word_of(*cause).into()),
+                ("cause", cause.to_string().into()),
             ];
             output::object(object_with(&path_of(dir, due, file), fields))?;
         }

@@ -10,7 +10,7 @@ use pando_proto::{Epoch, Ino, Rank, SubtreeId, mon};
 use serde_json::json;
 
 use crate::args::SubtreeName;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output;
 use crate::session::Session;
 use crate::verbs::rank::state;
@@ -32,7 +32,7 @@ struct Explained {
     why: String,
 }
 
-pub async fn run(session: &Session, place: &SubtreeName) -> Result<(), Failure> {
+pub async fn run(session: &Session, place: &SubtreeName) -> Result<()> {
     let explained = match place {
         SubtreeName::Path(path) => session.with_client(at_path, path.as_path()).await?,
         SubtreeName::Id(id) => {
@@ -43,7 +43,7 @@ pub async fn run(session: &Session, place: &SubtreeName) -> Result<(), Failure> 
     if session.json { json_line(&explained) } else { text(&explained) }
 }
 
-async fn at_path(session: &Session, client: &Client, path: &Path) -> Result<Explained, Failure> {
+async fn at_path(session: &Session, client: &Client, path: &Path) -> Result<Explained> {
     let at = client.locate(path).await.map_err(|error| Failure::from(error).at(path))?;
     explain(session, at.subtree, path.into(), Some((at.ino, at.path))).await.map_err(|failure| failure.at(path))
 }
@@ -54,7 +54,7 @@ async fn explain(
     subtree: SubtreeId,
     given: PathBuf,
     inside: Option<(Ino, PathBuf)>,
-) -> Result<Explained, Failure> {
+) -> Result<Explained> {
     let told = session.admin()?.explain_subtree(subtree).await?;
     let (subtree, rank) = (told.subtree.unwrap_or_default(), told.rank.unwrap_or_default());
     let (ino, inside) = inside.unwrap_or_else(|| (Ino(subtree.root_ino), PathBuf::new()));
@@ -62,7 +62,7 @@ async fn explain(
     Ok(Explained { given, ino, inside, subtree, rank, load: told.load, map_epoch, since, why: told.why })
 }
 
-fn json_line(explained: &Explained) -> Result<(), Failure> {
+fn json_line(explained: &Explained) -> Result<()> {
     let Explained { given, ino, inside, subtree, rank, load, map_epoch, since, why } = explained;
     let rest = json!({
         "ino": ino.0,
@@ -87,7 +87,7 @@ fn since_text(subtree: &mon::Subtree, since: Option<i64>) -> String {
     }
 }
 
-fn text(explained: &Explained) -> Result<(), Failure> {
+fn text(explained: &Explained) -> Result<()> {
     let Explained { given, ino, inside, subtree, rank, load, map_epoch, since, why } = explained;
     let shown = |path: &Path| output::shown(path.as_os_str().as_bytes());
     let inside = match inside.as_os_str().is_empty() {

@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime};
 use pando_client::{Client, FileKind, Metadata, Visitor, WalkEntry};
 
 use crate::args::{Comparison, FileType, FindArgs};
-use crate::failure::{Failure, Failures};
+use crate::failure::{Failure, Failures, Result};
 use crate::output;
 use crate::session::Session;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
-pub async fn run(session: &Session, client: &Client, args: &FindArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, args: &FindArgs) -> Result<()> {
     let newer = match &args.newer {
         Some(path) => Some(client.metadata(path).await.map_err(|error| Failure::from(error).at(path))?.modified()),
         None => None,
@@ -39,7 +39,7 @@ impl Visitor for Finder<'_> {
     type Dir = ();
     type Error = Failure;
 
-    fn visit(&mut self, found: &WalkEntry, _: Option<&()>) -> Result<Option<()>, Failure> {
+    fn visit(&mut self, found: &WalkEntry, _: Option<&()>) -> Result<Option<()>> {
         if self.is_wanted(found) {
             self.print(found)?;
         }
@@ -47,7 +47,7 @@ impl Visitor for Finder<'_> {
         Ok(is_listed.then_some(()))
     }
 
-    fn fail(&mut self, error: pando_client::Error) -> Result<(), Failure> {
+    fn fail(&mut self, error: pando_client::Error) -> Result<()> {
         self.failures.note(Err(error.into()))
     }
 }
@@ -73,7 +73,7 @@ impl Finder<'_> {
             && self.newer.is_none_or(|newer| metadata.modified() > newer)
     }
 
-    fn print(&self, found: &WalkEntry) -> Result<(), Failure> {
+    fn print(&self, found: &WalkEntry) -> Result<()> {
         let path = found.path.as_os_str().as_bytes();
         if self.args.print0 {
             let mut out = std::io::stdout().lock();

@@ -18,14 +18,14 @@ use pando_rpc::Shutdown;
 use serde_json::{Map, Value, json};
 
 use crate::args::FsckArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output;
 use crate::session::Session;
 
 /// Some damage shows only after other damage is repaired. A repair ends after so many rounds.
 const MAX_ROUNDS: usize = 6;
 
-pub async fn run(session: &Session, args: &FsckArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: &FsckArgs) -> Result<()> {
     if !args.accept.is_empty() {
         return session.with_client(repair::accept, args.accept.as_slice()).await;
     }
@@ -41,12 +41,7 @@ pub async fn run(session: &Session, args: &FsckArgs) -> Result<(), Failure> {
     })
 }
 
-async fn check_and_repair(
-    session: &Session,
-    args: &FsckArgs,
-    map: &MapWatch,
-    shutdown: &Shutdown,
-) -> Result<(), Failure> {
+async fn check_and_repair(session: &Session, args: &FsckArgs, map: &MapWatch, shutdown: &Shutdown) -> Result<()> {
     let was_in_database = map.current().stores.metadata_in_database;
     let pools = Pools::connect(session.net()?, map, shutdown, session.call_limit()).await?;
     let check = async || {
@@ -109,7 +104,7 @@ fn progress_bar(is_quiet: bool) -> ProgressBar {
     ProgressBar::new(0).with_style(style)
 }
 
-fn print_summary(report: &Report, args: &FsckArgs, is_json: bool) -> Result<(), Failure> {
+fn print_summary(report: &Report, args: &FsckArgs, is_json: bool) -> Result<()> {
     let Report { problems, undecided, inodes, orphans, in_trash, versions, objects, .. } = report;
     let verdict = match (problems.len(), undecided) {
         (0, 0) => "clean",
@@ -195,16 +190,12 @@ fn object(Problem { cause, path, place }: &Problem) -> Map<String, Value> {
         Cause::Loss(loss) => loss.ino(),
         Cause::Record(..) => None,
     };
-    let place = match place {
-        Place::Tree => "tree",
-        Place::Snapshot => "snapshot",
-        Place::Trash => "trash",
-    };
+
     let mut fields = Map::new();
     fields.insert("problem".to_owned(), text(cause).into());
     fields.insert("kind".to_owned(), kind(cause).into());
     fields.insert("ino".to_owned(), ino.map(|ino| ino.0).into());
-    fields.insert("place".to_owned(), place.into());
+    fields.insert("place".to_owned(), place.to_string().into());
     match path {
         Some(path) => output::put_name(&mut fields, "path", path),
         None => drop(fields.insert("path".to_owned(), Value::Null)),

@@ -23,7 +23,7 @@ use tokio::sync::OnceCell;
 
 use crate::args::GetArgs;
 use crate::attributes::Attributes;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::interrupts::Interrupts;
 use crate::local::{Place, Temporary, no_follow};
 use crate::session::{Session, finish};
@@ -37,7 +37,7 @@ use crate::walk::LocalDir;
 /// Writes up to this size are so short that they need no other thread.
 const SHORT_WRITE_BYTES: usize = 128 << 10;
 
-pub async fn run(session: &Session, args: GetArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: GetArgs) -> Result<()> {
     if args.local.as_os_str() == "-" {
         // Nothing has to be removed after a signal.
         let client = session.client().await?;
@@ -118,14 +118,14 @@ enum Content {
 
 impl Content {
     /// Takes the size from the open file, because a listing can be old.
-    async fn open(file: File) -> Result<Self, Failure> {
+    async fn open(file: File) -> Result<Self> {
         let size = file.metadata().await?.len();
         Ok(Self::Chunks(file, size))
     }
 }
 
 impl Get {
-    async fn all(&self, client: &Client, args: &GetArgs) -> Result<(), Failure> {
+    async fn all(&self, client: &Client, args: &GetArgs) -> Result<()> {
         let found = client.metadata(&args.remote).await?;
         let attributes = self.attributes(&args.remote, Some(&found)).await?;
         let local = match (args.local.is_dir(), args.remote.file_name()) {
@@ -157,7 +157,7 @@ impl Get {
     }
 
     /// Returns the attributes that a copy gets.
-    async fn attributes(&self, path: &Path, found: Option<&Metadata>) -> Result<Option<Attributes>, Failure> {
+    async fn attributes(&self, path: &Path, found: Option<&Metadata>) -> Result<Option<Attributes>> {
         match found.filter(|_| self.preserve) {
             Some(found) => Attributes::with_acls(&self.client, path, found).await.map(Some),
             None => Ok(None),
@@ -165,7 +165,7 @@ impl Get {
     }
 
     /// Copies an entry that is not a directory.
-    async fn copy_entry(&self, entry: Entry) -> Result<(), Failure> {
+    async fn copy_entry(&self, entry: Entry) -> Result<()> {
         let (from, to) = entry.paths();
         let Entry { parent, name, kind, mode, size, attributes, body, .. } = entry;
         if kind == FileKind::Symlink {
@@ -194,7 +194,7 @@ impl Get {
     }
 
     /// Lists a directory. Small files are copied at once, because their content comes with the listing.
-    async fn list(&self, dir: Dir, from: PathBuf, to: PathBuf) -> Result<Listing<Entry>, Failure> {
+    async fn list(&self, dir: Dir, from: PathBuf, to: PathBuf) -> Result<Listing<Entry>> {
         let options = ReadDirOptions { metadata: true, bodies: true, ..ReadDirOptions::default() };
         let mut entries = dir.read_dir_with(options).await?;
         let parent = Rc::new(Directory { dir, from, to });
@@ -225,7 +225,7 @@ impl Get {
 impl TreeCopy for Get {
     type Entry = Entry;
 
-    async fn directory(&self, entry: Entry) -> Result<Listing<Entry>, Failure> {
+    async fn directory(&self, entry: Entry) -> Result<Listing<Entry>> {
         let (from, to) = entry.paths();
         let dir = entry.parent.dir.open_dir(&entry.name).await?;
         make_directory(&to, fs::symlink_metadata, entry.attributes.is_some())?;
@@ -233,7 +233,7 @@ impl TreeCopy for Get {
         Ok(Listing { attributes, ..self.list(dir, from, to).await? })
     }
 
-    async fn file(&self, entry: Entry) -> Result<(), Failure> {
+    async fn file(&self, entry: Entry) -> Result<()> {
         let Some((ino, links)) = entry.linked.zip(self.links.as_ref()) else { return self.copy_entry(entry).await };
         let (_, to) = entry.paths();
         let size = entry.size;
@@ -246,7 +246,7 @@ impl TreeCopy for Get {
         Ok(())
     }
 
-    async fn set_attributes(&self, copy: PathBuf, attributes: Attributes) -> Result<(), Failure> {
+    async fn set_attributes(&self, copy: PathBuf, attributes: Attributes) -> Result<()> {
         LocalDir::open(&copy)
             .and_then(|dir| dir.set_attributes(&attributes))
             .map_err(|error| Failure::local(&copy, &error))
@@ -271,7 +271,7 @@ fn make_directory<'a>(
     to: &'a Path,
     look: impl FnOnce(&'a Path) -> io::Result<fs::Metadata>,
     gets_mode: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     match fs::create_dir(to) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match look(to) {
             Ok(found) if found.is_dir() => {
@@ -294,7 +294,7 @@ fn make_directory<'a>(
 /// possible, but not its other names: they stay with the old content. With `-p`, the file in the cluster decides about
 /// mode and owner in all cases. A symlink is followed only if the user has named
 /// it (`follow`), as with [`make_directory`]. Below that, the file replaces the symlink.
-async fn copy_file(source: Source<'_>, to: &Path, follow: bool) -> Result<(), Failure> {
+async fn copy_file(source: Source<'_>, to: &Path, follow: bool) -> Result<()> {
     let local = |error| Failure::local(to, &error);
     let place = if follow { Place::followed(to) } else { Place::itself(to) };
     // The earlier copy of a read-only file is read-only too.
@@ -326,7 +326,7 @@ async fn copy_file(source: Source<'_>, to: &Path, follow: bool) -> Result<(), Fa
 
 impl Source<'_> {
     /// Writes to a new file. Blocks of zeros become holes.
-    async fn write_to_file(self, target: &Arc<fs::File>, to: &Path) -> Result<(), Failure> {
+    async fn write_to_file(self, target: &Arc<fs::File>, to: &Path) -> Result<()> {
         let sink = LocalSink { file: target, path: to };
         let size = match &self.content {
             Content::Whole(data) => sink.write(0, data.clone()).await.map(|()| data.len() as u64)?,
@@ -340,7 +340,7 @@ impl Source<'_> {
         self.close().await
     }
 
-    async fn write_to_pipe(self, mut target: tokio::fs::File, to: &Path) -> Result<(), Failure> {
+    async fn write_to_pipe(self, mut target: tokio::fs::File, to: &Path) -> Result<()> {
         let local = |error| Failure::local(to, &error);
         match &self.content {
             Content::Whole(data) => target.write_all(data).await.map_err(local)?,
@@ -356,7 +356,7 @@ impl Source<'_> {
     }
 
     /// The content of an open file from start to end. Chunks are read ahead.
-    fn chunks<'a>(&'a self, file: &'a File, size: u64) -> impl futures_util::Stream<Item = Result<Bytes, Failure>> {
+    fn chunks<'a>(&'a self, file: &'a File, size: u64) -> impl futures_util::Stream<Item = Result<Bytes>> {
         let read = move |index: u64| async move {
             let data = file.read_at(index * CHUNK_BYTES, CHUNK_BYTES as usize).await;
             data.map_err(|error| Failure::from(error).at(self.path))
@@ -364,7 +364,7 @@ impl Source<'_> {
         futures_util::stream::iter((0..size.div_ceil(CHUNK_BYTES)).map(read)).buffered(MAX_PARALLEL_CHUNKS)
     }
 
-    async fn close(self) -> Result<(), Failure> {
+    async fn close(self) -> Result<()> {
         match self.content {
             Content::Whole(_) => Ok(()),
             Content::Chunks(file, _) => Ok(file.close().await?),
@@ -379,7 +379,7 @@ struct LocalSink<'a> {
 }
 
 impl DataSink<Failure> for LocalSink<'_> {
-    async fn write(&self, offset: u64, data: Bytes) -> Result<(), Failure> {
+    async fn write(&self, offset: u64, data: Bytes) -> Result<()> {
         let is_short = data.len() <= SHORT_WRITE_BYTES;
         let file = Arc::clone(self.file);
         let write = move || sparse::write_data(&file, offset, &data);
@@ -391,7 +391,7 @@ impl DataSink<Failure> for LocalSink<'_> {
         written.map_err(|error| Failure::local(self.path, &error))
     }
 
-    async fn extend(&self, size: u64) -> Result<(), Failure> {
+    async fn extend(&self, size: u64) -> Result<()> {
         self.file.set_len(size).map_err(|error| Failure::local(self.path, &error))
     }
 }

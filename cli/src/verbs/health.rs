@@ -4,14 +4,14 @@ use pando_proto::Reason;
 use pando_proto::mon::Health;
 use serde_json::json;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output;
 use crate::session::Session;
 
 /// Exit code if something is wrong.
 const UNHEALTHY: u8 = 1;
 
-pub async fn run(session: &Session) -> Result<(), Failure> {
+pub async fn run(session: &Session) -> Result<()> {
     let health = match session.admin()?.status().await {
         Ok(status) => status.health.unwrap_or_default(),
         Err(error) => {

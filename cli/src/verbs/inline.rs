@@ -7,18 +7,18 @@ use std::path::Path;
 use pando_client::{Client, InlineLimit, InlineLimitSource};
 
 use crate::args::InlineCommand;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output::{self, bytes_text, put_name, shown};
 use crate::session::Session;
 
-pub async fn run(session: &Session, client: &Client, command: InlineCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, command: InlineCommand) -> Result<()> {
     match command {
         InlineCommand::Get { dir } => get(session, client, &dir).await,
         InlineCommand::Set { dir, limit } => client.set_inline_limit(dir, limit).await.map_err(Failure::from),
     }
 }
 
-async fn get(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
+async fn get(session: &Session, client: &Client, dir: &Path) -> Result<()> {
     let InlineLimit { bytes, source, reason } = client.inline_limit(dir).await?;
     if session.json {
         let word = if source == InlineLimitSource::Cluster { "cluster" } else { "directory" };

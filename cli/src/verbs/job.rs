@@ -11,7 +11,7 @@ use pando_launcher::namespaces::Users;
 use serde_json::Value;
 
 use crate::args::MountArgs;
-use crate::failure::{Failure, print_note, prints_json};
+use crate::failure::{Failure, Result, print_note, prints_json};
 use crate::output::{bytes_text, nanos, object_with, text_of, time_text};
 use crate::session::Session;
 
@@ -40,7 +40,7 @@ const OPTIONS: [&str; 13] = [
 ];
 
 /// Returns the options of the mount.
-pub fn options(args: &TreeArgs) -> Result<MountOptions, Failure> {
+pub fn options(args: &TreeArgs) -> Result<MountOptions> {
     if let Some(option) = args.options.iter().find(|option| option.trim().starts_with("subdir=")) {
         return Err(Failure::Usage(format!("a job has no option `{option}`: name that directory as the base")));
     }
@@ -55,13 +55,11 @@ pub fn options(args: &TreeArgs) -> Result<MountOptions, Failure> {
 }
 
 /// Returns the absolute path of `--at`, if it can be used.
-pub fn mount_point(session: &Session, args: &TreeArgs) -> Result<PathBuf, Failure> {
+pub fn mount_point(session: &Session, args: &TreeArgs) -> Result<PathBuf> {
     let refusal = |text: String| Failure::Local(format!("--at {}: {text}", text_of(&args.at)));
     let at =
         args.at.canonicalize().map_err(|error| refusal(format!("{error}: create this local directory with mkdir")))?;
-    if !at.is_dir() {
-        return Err(refusal("this is not a directory: name a local one".to_owned()));
-    }
+    at.is_dir().ok_or_else(|| refusal("this is not a directory: name a local one".to_owned()))?;
     // The mount needs these files, and must not wait for itself.
     let own_files = ["/dev/fuse", "/proc/self", "/etc/hosts"].map(PathBuf::from);
     let credential = session.credential.iter().flat_map(|path| [path.clone(), path.canonicalize().unwrap_or_default()]);
@@ -75,7 +73,7 @@ pub fn mount_point(session: &Session, args: &TreeArgs) -> Result<PathBuf, Failur
 pub async fn while_parent_lives<T>(
     is_alive: impl Fn() -> bool,
     work: impl Future<Output = Result<T, JobError>>,
-) -> Result<T, Failure> {
+) -> Result<T> {
     let has_ended = async {
         while is_alive() {
             tokio::time::sleep(PARENT_CHECK_INTERVAL).await;

@@ -9,7 +9,7 @@ use pando_proto::Errno;
 use serde_json::json;
 
 use crate::args::LsArgs;
-use crate::failure::{Failure, Failures};
+use crate::failure::{Failure, Failures, Result};
 use crate::output;
 use crate::session::Session;
 
@@ -19,7 +19,7 @@ struct Lister<'a> {
     long: bool,
 }
 
-pub async fn run(session: &Session, client: &Client, args: LsArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, args: LsArgs) -> Result<()> {
     let lister = Lister { client, json: session.json, long: args.long };
     let mut failures = Failures::default();
     for (number, path) in args.paths.iter().enumerate() {
@@ -33,7 +33,7 @@ pub async fn run(session: &Session, client: &Client, args: LsArgs) -> Result<(),
 }
 
 impl Lister<'_> {
-    async fn one(&self, path: &Path, itself: bool) -> Result<(), Failure> {
+    async fn one(&self, path: &Path, itself: bool) -> Result<()> {
         let found = self.client.symlink_metadata(path).await?;
         if itself || !found.is_dir() {
             return self.print(path.as_os_str().as_bytes(), path.to_owned(), &found).await;
@@ -62,24 +62,22 @@ impl Lister<'_> {
         Ok(())
     }
 
-    async fn entry(&self, dir: &Path, entry: &DirEntry) -> Result<(), Failure> {
+    async fn entry(&self, dir: &Path, entry: &DirEntry) -> Result<()> {
         match entry.metadata() {
             Some(metadata) => self.print(entry.name(), dir.join(entry.file_name()), metadata).await,
             None if self.json => {
                 let rest = json!({"kind": output::kind_word(entry.kind()), "ino": entry.ino()});
                 output::object(output::named("name", entry.name(), rest))
             }
-            None if self.long => output::line(long_line(
-                &output::mode_unknown(entry.kind()),
-                [&"?", &"?", &"?", &"?"],
-                "?",
-                &output::shown(entry.name()),
-            )),
+            None if self.long => {
+                let mode = output::mode_unknown(entry.kind());
+                output::line(long_line(&mode, [&"?", &"?", &"?", &"?"], "?", &output::shown(entry.name())))
+            }
             None => output::line(output::shown(entry.name())),
         }
     }
 
-    async fn print(&self, name: &[u8], path: PathBuf, metadata: &Metadata) -> Result<(), Failure> {
+    async fn print(&self, name: &[u8], path: PathBuf, metadata: &Metadata) -> Result<()> {
         let target = match metadata.is_symlink() && (self.long || self.json) {
             true => self.client.read_link(&path).await.ok(),
             false => None,

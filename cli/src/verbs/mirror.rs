@@ -18,12 +18,12 @@ use pando_proto::mon::{GetActivityRequest, MirrorReport};
 use pando_rpc::rough_duration;
 
 use crate::args::MirrorCommand;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::interrupts::Interrupts;
 use crate::output::{self, object_with, text_of};
 use crate::session::{Session, finish};
 
-pub async fn run(session: &Session, command: MirrorCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: MirrorCommand) -> Result<()> {
     match command {
         MirrorCommand::Run(args) => Box::pin(rounds::run(session, &args)).await,
         MirrorCommand::Status { dir } => status(session, dir.as_deref()).await,
@@ -38,13 +38,13 @@ type Found = (PathBuf, MirrorReport, u64);
 
 /// Returns the directories that have a snapshot of a mirror. The SDK's lists cannot give the status as well, because they
 /// have neither the interval of a mirror nor the clock of the cluster.
-async fn dirs_with_marks(client: &Client) -> Result<Vec<PathBuf>, Failure> {
+async fn dirs_with_marks(client: &Client) -> Result<Vec<PathBuf>> {
     let lists = client.all_snapshots().await?.into_iter();
     let marked = lists.filter(|list| list.snapshots.iter().any(|it| Mark::parse(&it.name).is_some()));
     Ok(marked.map(|list| list.path).collect())
 }
 
-async fn ask_ranks(client: &Client, dir: Option<&Path>) -> Result<Vec<Found>, Failure> {
+async fn ask_ranks(client: &Client, dir: Option<&Path>) -> Result<Vec<Found>> {
     let dirs = match dir {
         Some(dir) => vec![dir.to_owned()],
         None => dirs_with_marks(client).await?,
@@ -58,14 +58,14 @@ async fn ask_ranks(client: &Client, dir: Option<&Path>) -> Result<Vec<Found>, Fa
     Ok(found)
 }
 
-async fn ask_mons(session: &Session, dir: Option<&Path>) -> Result<Vec<Found>, Failure> {
+async fn ask_mons(session: &Session, dir: Option<&Path>) -> Result<Vec<Found>> {
     let activity = session.admin()?.activity(GetActivityRequest::default()).await?;
     let found =
         activity.mirrors.into_iter().map(|it| (PathBuf::from(&it.path), it, activity.at_millis.cast_unsigned()));
     Ok(found.filter(|(path, ..)| dir.is_none_or(|dir| Path::new("/").join(dir) == *path)).collect())
 }
 
-async fn status(session: &Session, dir: Option<&Path>) -> Result<(), Failure> {
+async fn status(session: &Session, dir: Option<&Path>) -> Result<()> {
     let mirrors = match session.client().await {
         Ok(client) => {
             let found = ask_ranks(&client, dir).await;
@@ -129,7 +129,7 @@ async fn promote(
     session: &Session,
     client: &Client,
     (dir, keeps_changes, state): (PathBuf, bool, Option<String>),
-) -> Result<(), Failure> {
+) -> Result<()> {
     let wanted = match &state {
         Some(name) => Wanted::State(name.trim_end_matches('/').rsplit('/').next().unwrap_or(name)),
         None if keeps_changes => Wanted::Changes,
@@ -148,10 +148,8 @@ async fn promote(
     }
     if session.json {
         let state = state.map(|state| state.to_string());
-        return output::object(object_with(
-            &dir,
-            [("state", state.into()), ("kept", kept.into()), ("was_promoted", is_repeated.into())],
-        ));
+        let fields = [("state", state.into()), ("kept", kept.into()), ("was_promoted", is_repeated.into())];
+        return output::object(object_with(&dir, fields));
     }
     let dir = text_of(&dir);
     output::line(match age.map(rough_duration).zip(kept) {

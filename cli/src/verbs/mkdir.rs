@@ -7,16 +7,16 @@ use pando_client::internal::masked;
 use pando_proto::Errno;
 
 use crate::args::MkdirArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::session::Session;
 use crate::verbs::on_each;
 
-pub async fn run(_: &Session, client: &Client, args: &MkdirArgs) -> Result<(), Failure> {
+pub async fn run(_: &Session, client: &Client, args: &MkdirArgs) -> Result<()> {
     let hint = |failure: Failure| failure.hint(Errno::ENOENT, "`mkdir -p` makes the parents too");
     on_each(&args.paths, async |path| one(client, path, args).await.map_err(hint)).await
 }
 
-async fn one(client: &Client, path: &Path, args: &MkdirArgs) -> Result<(), Failure> {
+async fn one(client: &Client, path: &Path, args: &MkdirArgs) -> Result<()> {
     let mode = args.mode.unwrap_or(masked(0o777));
     if !args.parents {
         client.create_dir_with_mode(path, mode).await?;

@@ -61,12 +61,13 @@ pub mod xattr;
 use std::path::{Path, PathBuf};
 
 use pando_client::Client;
+use pando_client::internal::NoneIf;
 use pando_proto::Errno;
 
-use crate::failure::{Failure, Failures};
+use crate::failure::{Failure, Failures, Result};
 
 /// Runs `call` for each path. Prints errors, and continues.
-async fn on_each(paths: &[PathBuf], call: impl AsyncFn(&Path) -> Result<(), Failure>) -> Result<(), Failure> {
+async fn on_each(paths: &[PathBuf], call: impl AsyncFn(&Path) -> Result<()>) -> Result<()> {
     let mut failures = Failures::default();
     for path in paths {
         failures.note(call(path).await)?;
@@ -75,14 +76,10 @@ async fn on_each(paths: &[PathBuf], call: impl AsyncFn(&Path) -> Result<(), Fail
 }
 
 /// Returns the destination of a copy or rename: `path`, or the same name in `path` if that is a directory.
-async fn into_directory(client: &Client, path: &Path, name_of: &Path) -> Result<PathBuf, Failure> {
-    match client.metadata(path).await {
-        Ok(found) if found.is_dir() => match name_of.file_name() {
-            Some(name) => Ok(path.join(name)),
-            None => Err(Failure::Usage("the target is a directory and the source has no name: name the file".into())),
-        },
-        Ok(_) => Ok(path.to_owned()),
-        Err(error) if error.errno() == Errno::ENOENT => Ok(path.to_owned()),
-        Err(error) => Err(error.into()),
+async fn into_directory(client: &Client, path: &Path, name_of: &Path) -> Result<PathBuf> {
+    if !client.metadata(path).await.none_if(&[Errno::ENOENT])?.is_some_and(|found| found.is_dir()) {
+        return Ok(path.to_owned());
     }
+    let nameless = || Failure::Usage("the target is a directory and the source has no name: name the file".into());
+    Ok(path.join(name_of.file_name().ok_or_else(nameless)?))
 }

@@ -5,11 +5,10 @@ use pando_mon_client::AdminClient;
 use serde_json::json;
 
 use crate::args::MonCommand;
-use crate::failure::Failure;
-use crate::output;
+use crate::failure::{Failure, Result};
 use crate::session::Session;
 
-pub async fn run(session: &Session, command: MonCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: MonCommand) -> Result<()> {
     let admin = session.admin()?;
     let (mon, epoch, text) = match command {
         MonCommand::Add { mon, address } => {
@@ -27,11 +26,11 @@ pub async fn run(session: &Session, command: MonCommand) -> Result<(), Failure> 
             (mon, admin.replace_mon(mon).await?, text)
         }
     };
-    output::line(if session.json { json!({"mon": mon, "map_epoch": epoch.0}).to_string() } else { text })
+    session.report(json!({"mon": mon, "map_epoch": epoch.0}), text)
 }
 
 /// Returns the command line that starts an added mon.
-async fn start_advice(admin: &AdminClient, mon: u64, address: &str) -> Result<String, Failure> {
+async fn start_advice(admin: &AdminClient, mon: u64, address: &str) -> Result<String> {
     let mons = admin.status().await?.mons;
     let peers: Vec<String> = mons.iter().map(|peer| format!("--peer {}={}", peer.id, peer.address)).collect();
     let port = address.rsplit(':').next().unwrap_or_default();

@@ -18,7 +18,7 @@ use pando_fuse::{Link, Mount, MountEntry, MountError, MountOptions};
 use pando_rpc::log::{SYSLOG_PATH, switch_to_syslog};
 
 use crate::args::{MountArgs, as_mount_options};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::interrupts::Interrupts;
 use crate::output;
 use crate::session::Session;
@@ -29,7 +29,7 @@ const BACKGROUND: &str = "PANDO_MOUNT_IN_BACKGROUND";
 /// Time after which an unmount says what it waits for.
 const UNMOUNT_NOTICE_DELAY: std::time::Duration = std::time::Duration::from_secs(3);
 
-pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: MountArgs) -> Result<()> {
     // With huge pages, the allocator holds much more memory than the budget of the mount.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
     if args.worker {
@@ -73,7 +73,7 @@ pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
     outcome_of(supervisor.run(&mut signals).await, &dir, &args)
 }
 
-async fn start_supervisor(session: &Session, args: &MountArgs) -> Result<Supervisor, Failure> {
+async fn start_supervisor(session: &Session, args: &MountArgs) -> Result<Supervisor> {
     let mut line = Vec::from(["mount", "--worker", "--mons", &session.mons()].map(OsString::from));
     if let Some(path) = &session.credential {
         line.extend(["--credential".into(), path.into()]);
@@ -95,7 +95,7 @@ async fn start_supervisor(session: &Session, args: &MountArgs) -> Result<Supervi
     Supervisor::start(command, options, mounter).await.map_err(own_failure)
 }
 
-fn outcome_of(ending: Ending, dir: &Path, args: &MountArgs) -> Result<(), Failure> {
+fn outcome_of(ending: Ending, dir: &Path, args: &MountArgs) -> Result<()> {
     Err(match ending {
         Ending::Exited(0) | Ending::Left => return Ok(()),
         Ending::Exited(code) => Failure::Printed(code as u8),
@@ -122,7 +122,7 @@ fn final_failure(args: &MountArgs, dir: &Path, error: &std::io::Error) -> Failur
     Failure::local(dir, error)
 }
 
-fn remount(dir: &Path, options: &MountOptions) -> Result<(), Failure> {
+fn remount(dir: &Path, options: &MountOptions) -> Result<()> {
     umount::check_is_pando(dir)?;
     MountEntry::remount(dir, options).map_err(|error| match error.kind() {
         std::io::ErrorKind::ResourceBusy => {
@@ -140,11 +140,11 @@ fn remount(dir: &Path, options: &MountOptions) -> Result<(), Failure> {
     Ok(())
 }
 
-fn open_for_log(path: &Path) -> Result<File, Failure> {
+fn open_for_log(path: &Path) -> Result<File> {
     File::options().create(true).append(true).open(path).map_err(|error| Failure::local(path, &error))
 }
 
-fn open_log_file(args: &MountArgs) -> Result<Option<File>, Failure> {
+fn open_log_file(args: &MountArgs) -> Result<Option<File>> {
     args.log_file().map(|path| open_for_log(&path.map_err(Failure::Usage)?)).transpose()
 }
 
@@ -153,7 +153,7 @@ fn logs_to_syslog(args: &MountArgs) -> bool {
 }
 
 /// Sends the log to its place, after the errors of the start have gone to the caller.
-fn switch_log(args: &MountArgs, mut file: Option<File>) -> Result<(), Failure> {
+fn switch_log(args: &MountArgs, mut file: Option<File>) -> Result<()> {
     if logs_to_syslog(args) {
         switch_to_syslog().map_err(|error| Failure::local(SYSLOG_PATH, &error))?;
         file = Some(open_for_log(Path::new("/dev/null"))?);
@@ -162,14 +162,14 @@ fn switch_log(args: &MountArgs, mut file: Option<File>) -> Result<(), Failure> {
 }
 
 /// Gives up the terminal and the working directory of the caller.
-fn leave_terminal() -> Result<(), Failure> {
+fn leave_terminal() -> Result<()> {
     // The call fails only for the leader of a process group, which this process is not.
     let _ = rustix::process::setsid();
     std::env::set_current_dir("/").map_err(|error| Failure::local("/", &error))
 }
 
 /// Lets the process that has started this one end.
-fn detach_from_caller() -> Result<(), Failure> {
+fn detach_from_caller() -> Result<()> {
     leave_terminal()?;
     let null = open_for_log(Path::new("/dev/null"))?;
     output::line("mounted")?;
@@ -212,7 +212,7 @@ async fn unmount_until(mount: Mount, interrupt: impl Future) -> std::io::Result<
 }
 
 /// Mounts a directory of the cluster.
-pub async fn start(mons: &str, source: &Path, dir: &Path, options: &MountOptions) -> Result<Mount, Failure> {
+pub async fn start(mons: &str, source: &Path, dir: &Path, options: &MountOptions) -> Result<Mount> {
     Mount::start(mons, source, dir, options).await.map_err(|error| start_failure(error, source))
 }
 
@@ -225,7 +225,7 @@ pub fn start_failure(error: MountError, source: &Path) -> Failure {
 }
 
 /// Starts this program again, and waits until that process has mounted the file system, or has failed.
-fn start_in_background(args: &MountArgs) -> Result<(), Failure> {
+fn start_in_background(args: &MountArgs) -> Result<()> {
     let local = |error| Failure::local("pando", &error);
     let program = std::env::current_exe().map_err(local)?;
     let mut child = Command::new(program)

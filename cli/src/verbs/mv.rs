@@ -6,13 +6,13 @@ use pando_client::Client;
 use pando_proto::Errno;
 
 use crate::args::MvArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output;
 use crate::session::Session;
 use crate::subtrees::without_links;
 use crate::verbs::into_directory;
 
-pub async fn run(_: &Session, client: &Client, args: MvArgs) -> Result<(), Failure> {
+pub async fn run(_: &Session, client: &Client, args: MvArgs) -> Result<()> {
     match rename(client, &args).await {
         Err(failure) => Err(about(client, &args, failure).await.hint(Errno::EEXIST, "without `-n` it is replaced")),
         Ok(()) => Ok(()),
@@ -61,7 +61,7 @@ async fn lies_in(client: &Client, dir: &Path, path: &Path) -> bool {
     false
 }
 
-async fn rename(client: &Client, args: &MvArgs) -> Result<(), Failure> {
+async fn rename(client: &Client, args: &MvArgs) -> Result<()> {
     if args.exchange {
         return Ok(client.exchange(&args.from, &args.to).await?);
     }

@@ -18,14 +18,14 @@ use pando_proto::{Epoch, Error, OsdId, Reason};
 use serde_json::json;
 
 use crate::args::{OsdArgs, OsdCommand};
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output::{self, bytes_text};
 use crate::session::Session;
 
 /// Time between two checks of an OSD that is being drained.
 const PAUSE: Duration = Duration::from_millis(500);
 
-pub async fn run(session: &Session, command: OsdCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: OsdCommand) -> Result<()> {
     match command {
         OsdCommand::Ls => ls(session).await,
         OsdCommand::Rm(OsdArgs { osd }) => done(session, osd, session.admin()?.remove_osd(OsdId(osd)).await?),
@@ -54,11 +54,11 @@ fn listed(osds: &BTreeSet<OsdId>) -> String {
     osds.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-fn done(session: &Session, osd: u32, epoch: Epoch) -> Result<(), Failure> {
+fn done(session: &Session, osd: u32, epoch: Epoch) -> Result<()> {
     session.confirm(json!({"id": osd, "map_epoch": epoch.0}))
 }
 
-async fn drain(session: &Session, osd: u32, waits: bool) -> Result<(), Failure> {
+async fn drain(session: &Session, osd: u32, waits: bool) -> Result<()> {
     let admin = session.admin()?;
     let epoch = admin.drain_osd(OsdId(osd), true).await?;
     let mut shown = None;
@@ -86,26 +86,24 @@ async fn drain(session: &Session, osd: u32, waits: bool) -> Result<(), Failure> 
     }
 }
 
-fn progress(session: &Session, osd: u32, epoch: Epoch, left: usize) -> Result<(), Failure> {
-    if session.json {
-        return output::line(json!({"id": osd, "map_epoch": epoch.0, "pgs_left": left}).to_string());
-    }
+fn progress(session: &Session, osd: u32, epoch: Epoch, left: usize) -> Result<()> {
     let name = OsdId(osd);
-    match left {
-        0 => output::line(format!("{name} is empty: stop its pando-osd, and run `pando osd rm {osd}`")),
-        left => output::line(format!("{name} still holds {left} placement groups")),
-    }
+    let text = match left {
+        0 => format!("{name} is empty: stop its pando-osd, and run `pando osd rm {osd}`"),
+        left => format!("{name} still holds {left} placement groups"),
+    };
+    session.report(json!({"id": osd, "map_epoch": epoch.0, "pgs_left": left}), text)
 }
 
 /// Returns true if another OSD can take a placement group of this OSD, so that the drain makes progress.
-async fn can_go_on(session: &Session, osd: OsdId) -> Result<bool, Failure> {
+async fn can_go_on(session: &Session, osd: OsdId) -> Result<bool> {
     let map = session.mon()?.get_map(Epoch(0)).await?;
     Ok(map.pgs.iter().filter(|(_, pg)| pg.members.contains(&osd)).any(|(id, pg)| {
         map.osds.iter().any(|(other, info)| info.up && info.accepts(map.kind_of_pg(*id)) && !pg.members.contains(other))
     }))
 }
 
-async fn ls(session: &Session) -> Result<(), Failure> {
+async fn ls(session: &Session) -> Result<()> {
     let osds = session.admin()?.list_osds().await?;
     let mut rows = Vec::new();
     for osd in osds {

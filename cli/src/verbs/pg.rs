@@ -11,11 +11,11 @@ use pando_proto::{OsdId, PgId};
 use serde_json::json;
 
 use crate::args::PgCommand;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output;
 use crate::session::Session;
 
-pub async fn run(session: &Session, command: PgCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: PgCommand) -> Result<()> {
     match command {
         PgCommand::Ls { pool } => ls(session, pool).await,
         PgCommand::Override { pg, osd, accept_data_loss } => {
@@ -24,7 +24,7 @@ pub async fn run(session: &Session, command: PgCommand) -> Result<(), Failure> {
     }
 }
 
-async fn override_pg(session: &Session, pg: PgId, osd: OsdId, accept_data_loss: bool) -> Result<(), Failure> {
+async fn override_pg(session: &Session, pg: PgId, osd: OsdId, accept_data_loss: bool) -> Result<()> {
     let admin = session.admin()?;
     let found = admin.list_pgs(Some(pg.pool)).await?.into_iter().find(|found| found.index == pg.index);
     let config = found.map_or(0, |found| found.config);
@@ -32,7 +32,7 @@ async fn override_pg(session: &Session, pg: PgId, osd: OsdId, accept_data_loss: 
     session.confirm(json!({"pool": pg.pool.0, "index": pg.index, "osd": osd.0, "map_epoch": epoch.0}))
 }
 
-async fn ls(session: &Session, pool: Option<String>) -> Result<(), Failure> {
+async fn ls(session: &Session, pool: Option<String>) -> Result<()> {
     let pool = match pool.as_deref() {
         None => None,
         Some("metadata") => Some(METADATA_POOL),

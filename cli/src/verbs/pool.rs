@@ -11,7 +11,7 @@ use pando_proto::{Error, Reason};
 use serde_json::json;
 
 use crate::args::{PoolCommand, PoolName};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::interrupts::Interrupts;
 use crate::output;
 use crate::session::Session;
@@ -19,7 +19,7 @@ use crate::session::Session;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reads the URL of a store. clap does not do this, because its error would show a password.
-pub fn parse_store(url: &str) -> Result<Store, Failure> {
+pub fn parse_store(url: &str) -> Result<Store> {
     let store = url.parse::<Store>().map_err(|error| Failure::Usage(error.to_string()))?;
     if let Store::Database(url) = &store {
         pando_sql_records::check_url(url).map_err(|error| Failure::Usage(error.message))?;
@@ -27,14 +27,14 @@ pub fn parse_store(url: &str) -> Result<Store, Failure> {
     Ok(store)
 }
 
-pub async fn run(session: &Session, command: PoolCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: PoolCommand) -> Result<()> {
     match command {
         PoolCommand::Migrate { pool, url, same_database } => migrate(session, pool, &url, same_database).await,
         PoolCommand::Grow { pgs } => grow(session, pgs).await.map_err(Failure::by_state),
     }
 }
 
-async fn grow(session: &Session, pgs: Option<u32>) -> Result<(), Failure> {
+async fn grow(session: &Session, pgs: Option<u32>) -> Result<()> {
     let epoch_before = session.admin()?.status().await?.map_epoch;
     let grown = session.admin()?.grow_data_pool(pgs).await?;
     output::line(match session.json {
@@ -46,7 +46,7 @@ async fn grow(session: &Session, pgs: Option<u32>) -> Result<(), Failure> {
     })
 }
 
-async fn migrate(session: &Session, pool: PoolName, url: &str, same_database: bool) -> Result<(), Failure> {
+async fn migrate(session: &Session, pool: PoolName, url: &str, same_database: bool) -> Result<()> {
     let store = parse_store(url)?;
     let mut interrupts = Interrupts::watch()?;
     let migration = Migration::new(session.net()?, session.mon()?).await?;
@@ -71,10 +71,8 @@ async fn migrate(session: &Session, pool: PoolName, url: &str, same_database: bo
     }
     let stores = migration.stores();
     let (metadata, data) = (Store::of_metadata(&stores).to_string(), Store::of_data(&stores).to_string());
-    output::line(match session.json {
-        true => json!({"metadata_store": metadata, "data_store": data, "records": bar.position()}).to_string(),
-        false => format!("metadata  {metadata}\ndata      {data}"),
-    })
+    let object = json!({"metadata_store": metadata, "data_store": data, "records": bar.position()});
+    session.report(object, format!("metadata  {metadata}\ndata      {data}"))
 }
 
 async fn change_store(
@@ -107,7 +105,7 @@ async fn change_store(
 }
 
 /// Prints the progress of the OSDs, until all placement groups are in the bucket.
-async fn follow_uploads(session: &Session) -> Result<(), Failure> {
+async fn follow_uploads(session: &Session) -> Result<()> {
     let (admin, mut printed) = (session.admin()?, String::new());
     loop {
         let status = admin.status().await?;

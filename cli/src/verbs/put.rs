@@ -18,7 +18,7 @@ use pando_proto::{Errno, Reason};
 
 use crate::args::PutArgs;
 use crate::attributes::Attributes;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::interrupts::Interrupts;
 use crate::session::{Session, finish};
 use crate::tree_copy::{CHUNK_BYTES, MAX_PARALLEL_CHUNKS, MemoryLimit, Report};
@@ -39,7 +39,7 @@ struct Put {
     opened_dirs: std::cell::RefCell<Vec<(std::path::PathBuf, u32)>>,
 }
 
-pub async fn run(session: &Session, args: PutArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: PutArgs) -> Result<()> {
     let mut interrupts = Interrupts::watch()?;
     let client = interrupts.unless_interrupted(session.client()).await?;
     let put = Put {
@@ -59,7 +59,7 @@ pub async fn run(session: &Session, args: PutArgs) -> Result<(), Failure> {
     interrupts.unless_interrupted(ending).await
 }
 
-async fn all(put: &Put, args: &PutArgs) -> Result<(), Failure> {
+async fn all(put: &Put, args: &PutArgs) -> Result<()> {
     let client = &put.client;
     if args.local.as_os_str() == "-" {
         return put.replace(Content::Pipe(None), &args.remote, ReplaceOptions::default(), None).await;
@@ -120,7 +120,7 @@ impl Put {
     }
 
     /// Creates a symlink. It replaces anything but a directory.
-    async fn symlink(&self, target: &Path, to: &Path, attributes: Option<Attributes>) -> Result<(), Failure> {
+    async fn symlink(&self, target: &Path, to: &Path, attributes: Option<Attributes>) -> Result<()> {
         let text = Bytes::copy_from_slice(target.as_os_str().as_bytes());
         if let Some(attributes) = &attributes
             && attributes.create_in_cluster(&self.client, to, text).await?
@@ -135,7 +135,7 @@ impl Put {
     }
 
     /// Copies a regular file, and returns its size.
-    async fn file(&self, source: std::fs::File, from: &Path, to: &Path, links: Links) -> Result<u64, Failure> {
+    async fn file(&self, source: std::fs::File, from: &Path, to: &Path, links: Links) -> Result<u64> {
         let found = source.metadata().map_err(|error| Failure::local(from, &error))?;
         let size = found.len();
         let attributes = Attributes::of_file(&source).map_err(|error| Failure::local(from, &error))?;
@@ -177,7 +177,7 @@ impl Put {
         mode: u32,
         links: Links,
         attributes: Option<&Attributes>,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool> {
         if let Some(attributes) = attributes {
             let is_created = attributes.create_in_cluster(&self.client, to, data.clone()).await?;
             if is_created || links != Links::Follow {
@@ -203,7 +203,7 @@ impl Put {
         to: &Path,
         options: ReplaceOptions,
         attributes: Option<Attributes>,
-    ) -> Result<(), Failure> {
+    ) -> Result<()> {
         let mut replacement = self.client.begin_replacement(to, options.size_hint(content.size_hint()?)).await?;
         // The user does not know the temporary file, so errors name `to`.
         if let Err(failure) = content.write_to(replacement.file()).await {

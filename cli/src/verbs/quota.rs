@@ -12,8 +12,8 @@ use pando_client::{Client, QuotaChange, QuotaUsage};
 use pando_proto::{Error, Reason};
 
 use crate::args::{QuotaCommand, QuotaLimits};
-use crate::failure::Failure;
-use crate::output::{self, bytes_text, object_with, shown};
+use crate::failure::{Failure, Result};
+use crate::output::{self, bytes_text, object_with, or_dash, shown};
 use crate::session::Session;
 use crate::{snapshot_usage, subtrees};
 
@@ -21,7 +21,7 @@ use crate::{snapshot_usage, subtrees};
 const COUNT_CHECKS: u32 = 30;
 const COUNT_PAUSE: Duration = Duration::from_millis(100);
 
-pub async fn run(session: &Session, client: &Client, command: QuotaCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, command: QuotaCommand) -> Result<()> {
     match command {
         QuotaCommand::Set { dir, limits } => set(session, client, &dir, limits).await,
         QuotaCommand::Ls { path } => ls(session, client, path.as_deref()).await,
@@ -30,7 +30,7 @@ pub async fn run(session: &Session, client: &Client, command: QuotaCommand) -> R
 }
 
 /// Returns the quota of the directory itself.
-async fn own_quota(client: &Client, dir: &Path) -> Result<Option<QuotaUsage>, Failure> {
+async fn own_quota(client: &Client, dir: &Path) -> Result<Option<QuotaUsage>> {
     let ino = client.metadata(dir).await?.ino();
     let nearest = client.quotas_of(dir).await?.into_iter().next();
     Ok(nearest.filter(|quota| client.map().subtrees.get(&quota.subtree).is_some_and(|subtree| subtree.root.0 == ino)))
@@ -46,7 +46,7 @@ pub fn change_of(limits: QuotaLimits) -> QuotaChange {
     limits.unnamed_bytes.map_or(change, |limit| change.unnamed_bytes(limit))
 }
 
-async fn set(session: &Session, client: &Client, dir: &Path, limits: QuotaLimits) -> Result<(), Failure> {
+async fn set(session: &Session, client: &Client, dir: &Path, limits: QuotaLimits) -> Result<()> {
     client.set_quota(dir, change_of(limits)).await?;
     let QuotaLimits { bytes, files, snapshots, snapshot_bytes, unnamed_bytes } = limits;
     let has_limit = [bytes, files, snapshots, snapshot_bytes, unnamed_bytes].iter().flatten().any(|limit| *limit > 0);
@@ -68,7 +68,7 @@ async fn set(session: &Session, client: &Client, dir: &Path, limits: QuotaLimits
     print(session, &[quota])
 }
 
-async fn ls(session: &Session, client: &Client, path: Option<&Path>) -> Result<(), Failure> {
+async fn ls(session: &Session, client: &Client, path: Option<&Path>) -> Result<()> {
     let mut quotas = match path {
         Some(path) => client.quotas_of(path).await?,
         None => client.quotas().await?,
@@ -83,7 +83,7 @@ async fn ls(session: &Session, client: &Client, path: Option<&Path>) -> Result<(
     print(session, &quotas)
 }
 
-async fn rm(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
+async fn rm(session: &Session, client: &Client, dir: &Path) -> Result<()> {
     if own_quota(client, dir).await?.is_none() {
         let error = Error::new(Reason::UnknownId, "has no quota of its own: `pando quota ls` lists the directories");
         return Err(Failure::from(error).at(dir));
@@ -115,7 +115,7 @@ fn state_of(quota: &QuotaUsage) -> &'static str {
     }
 }
 
-fn print(session: &Session, quotas: &[QuotaUsage]) -> Result<(), Failure> {
+fn print(session: &Session, quotas: &[QuotaUsage]) -> Result<()> {
     if session.json {
         return quotas.iter().try_for_each(|quota| {
             let mut fields = object_with(&quota.path, []);
@@ -133,7 +133,6 @@ fn print(session: &Session, quotas: &[QuotaUsage]) -> Result<(), Failure> {
         });
     }
     let row = |quota: &QuotaUsage| {
-        let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
         let [of_bytes, of_files] = percents(quota).map(|percent| or_dash(percent.map(|percent| format!("{percent}%"))));
         vec![
             shown(quota.path.as_os_str().as_bytes()),

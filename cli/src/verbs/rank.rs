@@ -10,11 +10,11 @@ use pando_proto::{Epoch, Error, Rank, Reason};
 use serde_json::{Value, json};
 
 use crate::args::{RankArgs, RankCommand};
-use crate::failure::Failure;
-use crate::output;
+use crate::failure::Result;
+use crate::output::{self, or_dash};
 use crate::session::Session;
 
-pub async fn run(session: &Session, command: RankCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: RankCommand) -> Result<()> {
     let (rank, epoch) = match command {
         RankCommand::Ls => return ls(session).await,
         RankCommand::Rm(RankArgs { rank }) => (rank, remove(session, Rank(rank)).await?),
@@ -25,7 +25,7 @@ pub async fn run(session: &Session, command: RankCommand) -> Result<(), Failure>
 }
 
 /// The call succeeds for ranks that do not exist. Here that is an error, because the user has probably mistyped.
-async fn remove(session: &Session, rank: Rank) -> Result<Epoch, Failure> {
+async fn remove(session: &Session, rank: Rank) -> Result<Epoch> {
     let admin = session.admin()?;
     if !admin.list_ranks().await?.iter().any(|known| known.rank == rank.0) {
         return Err(Error::new(Reason::UnknownId, format!("there is no {rank}")).into());
@@ -33,7 +33,7 @@ async fn remove(session: &Session, rank: Rank) -> Result<Epoch, Failure> {
     Ok(admin.remove_rank(rank).await?)
 }
 
-async fn drain(session: &Session, rank: u32, draining: bool) -> Result<Epoch, Failure> {
+async fn drain(session: &Session, rank: u32, draining: bool) -> Result<Epoch> {
     let admin = session.admin()?;
     let before = admin.list_ranks().await?;
     let epoch = admin.drain_rank(Rank(rank), draining).await?;
@@ -66,7 +66,7 @@ pub fn nowhere_to_go(ranks: &[mon::Rank], subtrees: &[mon::Subtree]) -> Option<S
     (!stuck.is_empty()).then_some(text)
 }
 
-async fn ls(session: &Session) -> Result<(), Failure> {
+async fn ls(session: &Session) -> Result<()> {
     let admin = session.admin()?;
     let ranks = admin.list_ranks().await?;
     let mut owned: BTreeMap<u32, u64> = BTreeMap::new();
@@ -109,7 +109,6 @@ fn fields(rank: &mon::Rank, subtrees: u64, told: Option<&mon::RankLoadOf>) -> Va
 
 fn row(rank: mon::Rank, subtrees: u64, told: Option<&mon::RankLoadOf>) -> Vec<String> {
     let load = told.and_then(|of| of.load.as_ref());
-    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let draining = if rank.draining { ", draining" } else { "" };
     vec![
         Rank(rank.rank).to_string(),

@@ -6,12 +6,12 @@ use pando_client::Client;
 use pando_proto::Errno;
 
 use crate::args::RmArgs;
-use crate::failure::{Failure, Failures};
+use crate::failure::{Failure, Failures, Result};
 use crate::progress::Progress;
 use crate::session::{Session, finish};
 use crate::tree_copy::{Report, while_counting};
 
-pub async fn run(session: &Session, args: RmArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: RmArgs) -> Result<()> {
     // Before anything is touched: what a slip of the finger would remove is everything.
     if args.recursive
         && let Some(root) = args.paths.iter().find(|path| is_root(path))
@@ -26,7 +26,7 @@ pub async fn run(session: &Session, args: RmArgs) -> Result<(), Failure> {
     finish(client, outcome).await
 }
 
-async fn all(client: &Client, args: &RmArgs, report: &Report) -> Result<(), Failure> {
+async fn all(client: &Client, args: &RmArgs, report: &Report) -> Result<()> {
     let mut failures = Failures::default();
     for path in &args.paths {
         let outcome = match one(client, path, args.recursive, &report.progress).await {

@@ -11,10 +11,10 @@ use pando_launcher::server::SERVER_VARIABLE;
 
 use super::job::{OWN_FAILURE, mount_point};
 use crate::args::RunArgs;
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::session::Session;
 
-pub fn run(session: Result<Session, Failure>, args: &RunArgs) -> ExitCode {
+pub fn run(session: Result<Session>, args: &RunArgs) -> ExitCode {
     let is_server = std::env::var_os(SERVER_VARIABLE).is_some();
     let args = &RunArgs { tree: args.tree.of_branch(), ..args.clone() };
     let outcome = session.and_then(|session| {

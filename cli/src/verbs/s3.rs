@@ -16,7 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
 use crate::args::s3::{S3Command, S3ServeArgs};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::interrupts::Interrupts;
 use crate::output;
 use crate::session::Session;
@@ -25,7 +25,7 @@ use crate::session::Session;
 const BUCKETS: &str = "/buckets";
 const MAX_THREADS: usize = 8;
 
-pub async fn run(session: &Session, command: S3Command) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: S3Command) -> Result<()> {
     let args = match command {
         S3Command::Key { keys, command } => return key::run(session, &KeyDirectory(keys), command),
         S3Command::Serve(args) => args,
@@ -63,20 +63,20 @@ pub struct Running {
 }
 
 /// Returns a runtime that lasts as long as the process. Idle threads cost CPU time, so it takes half of the processors.
-fn start_threads() -> Result<&'static Runtime, Failure> {
+fn start_threads() -> Result<&'static Runtime> {
     let count = std::thread::available_parallelism().map_or(1, |it| (it.get() / 2).clamp(1, MAX_THREADS));
     let runtime = Builder::new_multi_thread().worker_threads(count).thread_name("s3").enable_all().build();
     Ok(Box::leak(Box::new(runtime.map_err(|error| Failure::local("the threads of the gateway", &error))?)))
 }
 
 impl Running {
-    pub async fn beside_cluster(session: &Session, listen: SocketAddr, trusted_network: bool) -> Result<Self, Failure> {
+    pub async fn beside_cluster(session: &Session, listen: SocketAddr, trusted_network: bool) -> Result<Self> {
         session.with_client(async |_, client, ()| Ok(client.create_dir_all(BUCKETS).await?), ()).await?;
         Self::start(session, S3ServeArgs { listen, trusted_network, ..S3ServeArgs::parse_from(["serve", BUCKETS]) })
             .await
     }
 
-    async fn start(session: &Session, args: S3ServeArgs) -> Result<Self, Failure> {
+    async fn start(session: &Session, args: S3ServeArgs) -> Result<Self> {
         if args.keys.is_some() && session.names_user {
             return Err(Failure::Usage("each key has its own user: use `pando s3 key add --as-user`".to_owned()));
         }
@@ -119,7 +119,7 @@ impl Running {
         json!({ "url": self.url, "metrics": self.metrics, "access_key": access_key, "secret_key": secret_key })
     }
 
-    pub fn announce(&self) -> Result<(), Failure> {
+    pub fn announce(&self) -> Result<()> {
         output::line(format!("The S3 gateway is at {}", self.url))?;
         if let Some(metrics) = &self.metrics {
             output::line(format!("Its metrics are at {metrics}"))?;

@@ -16,29 +16,27 @@ use pando_rpc::Shutdown;
 use serde_json::{Map, Value, json};
 
 use crate::args::ScrubCommand;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output;
 use crate::session::Session;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-pub async fn run(session: &Session, command: ScrubCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: ScrubCommand) -> Result<()> {
     let ScrubCommand::Start { wait } = command else { return print(session, &report(session).await?).await };
     let epoch = session.admin()?.start_scrub().await.map_err(|error| Failure::from(error).by_state())?;
     if wait {
         return print(session, &wait_for_end(session).await?).await;
     }
-    output::line(match session.json {
-        true => json!({"map_epoch": epoch.0}).to_string(),
-        false => "the scrub has started: `pando scrub status` shows its progress".to_owned(),
-    })
+    let text = "the scrub has started: `pando scrub status` shows its progress";
+    session.report(json!({"map_epoch": epoch.0}), text)
 }
 
-async fn report(session: &Session) -> Result<ScrubReport, Failure> {
+async fn report(session: &Session) -> Result<ScrubReport> {
     Ok(session.admin()?.status().await?.scrub.unwrap_or_default())
 }
 
-async fn wait_for_end(session: &Session) -> Result<ScrubReport, Failure> {
+async fn wait_for_end(session: &Session) -> Result<ScrubReport> {
     let bar = if session.json { ProgressBar::hidden() } else { ProgressBar::no_length() };
     bar.set_style(
         ProgressStyle::with_template("{wide_bar} {pos} of {len} placement groups")
@@ -64,7 +62,7 @@ async fn wait_for_end(session: &Session) -> Result<ScrubReport, Failure> {
 }
 
 /// Returns the paths of the damaged files. Those whose records cannot be read are missing.
-async fn find_paths(session: &Session, damage: &[Damage]) -> Result<BTreeMap<u64, Vec<u8>>, Failure> {
+async fn find_paths(session: &Session, damage: &[Damage]) -> Result<BTreeMap<u64, Vec<u8>>> {
     let mut paths = BTreeMap::new();
     if damage.is_empty() {
         return Ok(paths);
@@ -96,7 +94,7 @@ fn describe(cause: DamageCause) -> (&'static str, &'static str) {
     }
 }
 
-fn print_damage(session: &Session, damage: &Damage, path: Option<&Vec<u8>>) -> Result<(), Failure> {
+fn print_damage(session: &Session, damage: &Damage, path: Option<&Vec<u8>>) -> Result<()> {
     let (word, explanation) = describe(damage.cause());
     let pg = format!("{}.{}", damage.pool, damage.pg_index);
     let original = original_of_copy(Ino(damage.ino), damage.index);
@@ -152,7 +150,7 @@ pub fn to_json(report: &ScrubReport) -> Value {
     })
 }
 
-async fn print(session: &Session, report: &ScrubReport) -> Result<(), Failure> {
+async fn print(session: &Session, report: &ScrubReport) -> Result<()> {
     let paths = find_paths(session, &report.damage).await?;
     for damage in &report.damage {
         print_damage(session, damage, paths.get(&damage.ino))?;

@@ -7,7 +7,7 @@ use pando_rpc::tls::{self, Authority, DEFAULT_LIFETIME, Issued};
 use serde_json::json;
 
 use crate::args::{AuthorityArgs, SecureCommand};
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output;
 
 const DEFAULT_DIR: &str = "pando-credentials";
@@ -17,12 +17,12 @@ impl AuthorityArgs {
         self.dir.as_deref().unwrap_or(Path::new(DEFAULT_DIR))
     }
 
-    pub fn issue(&self, authority: &Authority, name: &str) -> Result<Issued, Failure> {
+    pub fn issue(&self, authority: &Authority, name: &str) -> Result<Issued> {
         Ok(authority.issue(name, self.valid_for.unwrap_or(DEFAULT_LIFETIME))?)
     }
 }
 
-pub fn run(command: SecureCommand, json: bool) -> Result<(), Failure> {
+pub fn run(command: SecureCommand, json: bool) -> Result<()> {
     match command {
         SecureCommand::Init { names, authority } => {
             issue_all(&names, &authority, Authority::create, json)?;
@@ -36,7 +36,7 @@ pub fn run(command: SecureCommand, json: bool) -> Result<(), Failure> {
         SecureCommand::Issue { names, authority } => issue_all(&names, &authority, Authority::open, json),
         SecureCommand::Show { files } => {
             let read = |path: PathBuf| Ok(Issued { identity: tls::identity_in(&path)?, path });
-            print(&files.into_iter().map(read).collect::<Result<Vec<_>, Failure>>()?, json)
+            print(&files.into_iter().map(read).collect::<Result<Vec<_>>>()?, json)
         }
     }
 }
@@ -46,7 +46,7 @@ fn issue_all(
     args: &AuthorityArgs,
     open: fn(&Path) -> Result<Authority, pando_proto::Error>,
     json: bool,
-) -> Result<(), Failure> {
+) -> Result<()> {
     // A wrong name changes nothing.
     for name in names {
         Authority::check_name(name)?;
@@ -55,7 +55,7 @@ fn issue_all(
     print(&names.iter().map(|name| args.issue(&authority, name)).collect::<Result<Vec<_>, _>>()?, json)
 }
 
-pub fn print(credentials: &[Issued], json: bool) -> Result<(), Failure> {
+pub fn print(credentials: &[Issued], json: bool) -> Result<()> {
     let mut rows = Vec::new();
     for Issued { path, identity: Identity { name, serial, expires, .. } } in credentials {
         let file = output::shown(path.as_os_str().as_encoded_bytes());

@@ -8,11 +8,11 @@ use pando_proto::{ClientId, Rank};
 use serde_json::json;
 
 use crate::args::SessionCommand;
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output;
 use crate::session::Session;
 
-pub async fn run(session: &Session, command: SessionCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: SessionCommand) -> Result<()> {
     match command {
         SessionCommand::Ls => ls(session).await,
         SessionCommand::Evict { session: id } => {
@@ -22,7 +22,7 @@ pub async fn run(session: &Session, command: SessionCommand) -> Result<(), Failu
     }
 }
 
-async fn ls(session: &Session) -> Result<(), Failure> {
+async fn ls(session: &Session) -> Result<()> {
     let sessions = session.admin()?.list_sessions().await?;
     if session.json {
         return sessions.iter().try_for_each(|one| {

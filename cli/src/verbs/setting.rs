@@ -5,11 +5,11 @@ use pando_cluster_map::settings;
 use serde_json::json;
 
 use crate::args::SettingCommand;
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output;
 use crate::session::Session;
 
-pub async fn run(session: &Session, command: SettingCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: SettingCommand) -> Result<()> {
     match command {
         SettingCommand::Get { name } => get(session, &name).await,
         SettingCommand::Set { name, value } => set(session, &name, &value).await,
@@ -22,15 +22,12 @@ fn number(name: &str, value: &str) -> Option<u64> {
     value.parse().ok().or_else(|| settings::find(name)?.parse(value))
 }
 
-async fn get(session: &Session, name: &str) -> Result<(), Failure> {
+async fn get(session: &Session, name: &str) -> Result<()> {
     let value = session.admin()?.get_setting(name).await?;
-    if session.json {
-        return output::line(json!({"name": name, "value": value, "number": number(name, &value)}).to_string());
-    }
-    output::line(value)
+    session.report(json!({"name": name, "value": value, "number": number(name, &value)}), value)
 }
 
-async fn set(session: &Session, name: &str, value: &str) -> Result<(), Failure> {
+async fn set(session: &Session, name: &str, value: &str) -> Result<()> {
     // Mons of a release read only numbers.
     let normalized = settings::find(name).and_then(|known| known.normalize(value).ok());
     let value = normalized.as_deref().unwrap_or(value);
@@ -38,7 +35,7 @@ async fn set(session: &Session, name: &str, value: &str) -> Result<(), Failure> 
     session.confirm(json!({"name": name, "value": value, "number": number(name, value), "map_epoch": epoch.0}))
 }
 
-async fn list(session: &Session) -> Result<(), Failure> {
+async fn list(session: &Session) -> Result<()> {
     let all = session.admin()?.list_settings().await?;
     let mut rows = Vec::new();
     for setting in all {

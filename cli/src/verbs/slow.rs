@@ -11,14 +11,14 @@ use pando_proto::{ClientId, Rank};
 use serde_json::json;
 
 use crate::args::SlowArgs;
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output::{self, latency_text};
 use crate::session::Session;
 
 /// A cause with a smaller share of the time is not named.
 const MIN_NAMED_SHARE: f64 = 0.02;
 
-pub async fn run(session: &Session, args: &SlowArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: &SlowArgs) -> Result<()> {
     let admin = session.admin()?;
     let max_age_millis = args.since.as_millis() as u64;
     let request = GetHistoryRequest { max_age_millis, slow_requests: args.limit, ..GetHistoryRequest::default() };

@@ -21,11 +21,11 @@ use pando_grammar::duration;
 use pando_proto::snapshots::DIRECTORY;
 
 use crate::args::SnapshotCommand;
-use crate::failure::{Failure, Failures};
+use crate::failure::{Failure, Failures, Result};
 use crate::output::{self, nanos, object_with, text_of};
 use crate::session::Session;
 
-pub async fn run(session: &Session, client: &Client, command: SnapshotCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, command: SnapshotCommand) -> Result<()> {
     match command {
         SnapshotCommand::Create { dir, name } => create(session, client, &dir, name).await,
         SnapshotCommand::Ls { dir } => list::run(session, client, dir.as_deref()).await,
@@ -53,7 +53,7 @@ pub fn name_by_time() -> String {
     jiff::Timestamp::now().strftime("%Y%m%dT%H%M%SZ").to_string()
 }
 
-fn print_json(dir: &Path, snapshot: &Snapshot) -> Result<(), Failure> {
+fn print_json(dir: &Path, snapshot: &Snapshot) -> Result<()> {
     let fields = [
         ("name", snapshot.name.clone().into()),
         ("number", snapshot.number.into()),
@@ -67,7 +67,7 @@ fn print_json(dir: &Path, snapshot: &Snapshot) -> Result<(), Failure> {
     output::object(object_with(dir, fields))
 }
 
-async fn create(session: &Session, client: &Client, dir: &Path, name: Option<String>) -> Result<(), Failure> {
+async fn create(session: &Session, client: &Client, dir: &Path, name: Option<String>) -> Result<()> {
     let snapshot = client.create_snapshot(dir, &name.unwrap_or_else(name_by_time)).await?;
     let mut path = dir.join(DIRECTORY).join(&snapshot.name);
     if client.symlink_metadata(dir.join(DIRECTORY)).await.is_ok_and(|found| !found.is_in_snapshot()) {
@@ -96,13 +96,7 @@ async fn remove(client: &Client, dir: &Path, name: &str, is_forced: bool) -> pan
     Ok(())
 }
 
-async fn roll_back(
-    session: &Session,
-    client: &Client,
-    dir: &Path,
-    name: &[String],
-    splits_links: bool,
-) -> Result<(), Failure> {
+async fn roll_back(session: &Session, client: &Client, dir: &Path, name: &[String], splits_links: bool) -> Result<()> {
     let [(dir, name)] = crate::snapshot_paths::all_named(dir, name)?[..] else {
         return Err(Failure::Usage("a rollback needs one snapshot: name either its path, or DIR and NAME".to_owned()));
     };
@@ -112,13 +106,9 @@ async fn roll_back(
         client.roll_back(dir, name).await?
     };
     let kept = kept.name;
-    if session.json {
-        return output::object(object_with(dir, [("name", name.into()), ("kept", kept.into())]));
-    }
-    output::line(format!(
-        "{} has the state of {name} again. The snapshot {kept} has the state from before.",
-        text_of(dir)
-    ))
+    let shown = text_of(dir);
+    let text = format!("{shown} has the state of {name} again. The snapshot {kept} has the state from before.");
+    session.report(object_with(dir, [("name", name.into()), ("kept", kept.into())]), text)
 }
 
 /// Makes a call for each snapshot that a command line names. A failure does not stop the others.
@@ -127,7 +117,7 @@ async fn for_each_named(
     dir: &Path,
     names: &[String],
     call: impl AsyncFn(&Path, &str) -> pando_client::Result<()>,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let mut failures = Failures::default();
     for (dir, name) in crate::snapshot_paths::all_named(dir, names)? {
         let outcome = call(dir, name).await.map_err(Failure::from);
@@ -140,26 +130,17 @@ async fn for_each_named(
     failures.finish()
 }
 
-fn print_schedule(session: &Session, dir: &Path, schedule: Option<SnapshotSchedule>) -> Result<(), Failure> {
-    if session.json {
-        let every = schedule.map(|schedule| schedule.every.as_secs());
-        let keep = schedule.map(|schedule| schedule.keep.as_secs());
-        return output::object(object_with(dir, [("every_seconds", every.into()), ("keep_seconds", keep.into())]));
-    }
-    let dir = text_of(dir);
-    output::line(match schedule.map(|it| [it.every, it.keep].map(duration::show)) {
-        Some([every, keep]) => format!("{dir} gets a snapshot every {every}, which is kept for {keep}."),
-        None => format!("{dir} has no schedule. Its snapshots stay until they expire."),
-    })
+fn print_schedule(session: &Session, dir: &Path, schedule: Option<SnapshotSchedule>) -> Result<()> {
+    let shown = text_of(dir);
+    let text = match schedule.map(|it| [it.every, it.keep].map(duration::show)) {
+        Some([every, keep]) => format!("{shown} gets a snapshot every {every}, which is kept for {keep}."),
+        None => format!("{shown} has no schedule. Its snapshots stay until they expire."),
+    };
+    let (every, keep) = schedule.map(|it| (it.every.as_secs(), it.keep.as_secs())).unzip();
+    session.report(object_with(dir, [("every_seconds", every.into()), ("keep_seconds", keep.into())]), text)
 }
 
-async fn set_locks(
-    session: &Session,
-    client: &Client,
-    dir: &Path,
-    names: &[String],
-    locks: bool,
-) -> Result<(), Failure> {
+async fn set_locks(session: &Session, client: &Client, dir: &Path, names: &[String], locks: bool) -> Result<()> {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     if locks {
         client.lock_snapshots(dir, &names).await?

@@ -6,16 +6,16 @@ use std::path::Path;
 use pando_client::Client;
 
 use crate::args::StatArgs;
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output::{self, time_text};
 use crate::session::Session;
 use crate::verbs::on_each;
 
-pub async fn run(session: &Session, client: &Client, args: &StatArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, args: &StatArgs) -> Result<()> {
     on_each(&args.paths, async |path| one(client, path, args.follow, session.json).await).await
 }
 
-async fn one(client: &Client, path: &Path, follow: bool, json: bool) -> Result<(), Failure> {
+async fn one(client: &Client, path: &Path, follow: bool, json: bool) -> Result<()> {
     let found = if follow { client.metadata(path).await? } else { client.symlink_metadata(path).await? };
     let target = if found.is_symlink() { Some(client.read_link(path).await?) } else { None };
     let target = target.as_ref().map(|target| target.as_os_str().as_bytes());

@@ -18,7 +18,7 @@ use pando_proto::ids::{METADATA_POOL, hex_id};
 use pando_proto::mon::{DaemonVersion, ExpiryReport, GetStatusResponse, JobReport, PoolOutlook, StoreReport};
 use serde_json::json;
 
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output::{self, bytes_text};
 use crate::session::Session;
 use crate::verbs::scrub;
@@ -26,7 +26,7 @@ use crate::verbs::scrub;
 /// The expiry rules that the text names.
 const MAX_SHOWN_RULES: usize = 5;
 
-pub async fn run(session: &Session) -> Result<(), Failure> {
+pub async fn run(session: &Session) -> Result<()> {
     let mut status = session.admin()?.status().await?;
     if let Some(own) = session.net()?.identity() {
         status.warnings.extend(pando_rpc::tls::expiry_warning(&own.name, own.due, own.expires));
@@ -37,7 +37,7 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
     if session.json { json_line(&status, replicas) } else { text(session, &status, replicas) }
 }
 
-fn json_line(status: &GetStatusResponse, replicas: u32) -> Result<(), Failure> {
+fn json_line(status: &GetStatusResponse, replicas: u32) -> Result<()> {
     let mons: Vec<_> = status.mons.iter().map(|mon| json!({"id": mon.id, "address": mon.address})).collect();
     let stores = status.stores.clone().unwrap_or_default();
     let uses_disks = [Store::of_metadata(&stores), Store::of_data(&stores)].contains(&Store::Osds);
@@ -152,7 +152,7 @@ fn describe_outlook(pool: &PoolOutlook) -> String {
     }
 }
 
-fn text(session: &Session, status: &GetStatusResponse, replicas: u32) -> Result<(), Failure> {
+fn text(session: &Session, status: &GetStatusResponse, replicas: u32) -> Result<()> {
     let mons: Vec<_> = status.mons.iter().map(|mon| mon.address.as_str()).collect();
     let asked = session.mons();
     let stores = status.stores.clone().unwrap_or_default();

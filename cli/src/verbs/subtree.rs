@@ -14,13 +14,13 @@ use pando_proto::{Epoch, Rank, SubtreeId, mon};
 use serde_json::{Map, Value, json};
 
 use crate::args::{SubtreeArgs, SubtreeCommand};
-use crate::failure::Failure;
-use crate::output;
+use crate::failure::Result;
+use crate::output::{self, or_dash};
 use crate::session::Session;
 use crate::subtrees;
 use crate::verbs::explain;
 
-pub async fn run(session: &Session, command: SubtreeCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: SubtreeCommand) -> Result<()> {
     match command {
         SubtreeCommand::Ls => ls(session).await,
         SubtreeCommand::Split { path } => {
@@ -46,12 +46,12 @@ pub async fn run(session: &Session, command: SubtreeCommand) -> Result<(), Failu
     }
 }
 
-async fn move_to(session: &Session, subtree: SubtreeId, rank: Rank, wait: bool) -> Result<(), Failure> {
+async fn move_to(session: &Session, subtree: SubtreeId, rank: Rank, wait: bool) -> Result<()> {
     let (move_id, epoch) = session.admin()?.move_subtree(subtree, rank, wait).await?;
     session.confirm(json!({"subtree": subtree.0, "rank": rank.0, "move_id": move_id, "map_epoch": epoch.0}))
 }
 
-async fn pin(session: &Session, subtree: SubtreeArgs, rank: Option<Rank>) -> Result<(), Failure> {
+async fn pin(session: &Session, subtree: SubtreeArgs, rank: Option<Rank>) -> Result<()> {
     let subtree = subtrees::resolve(session, &subtree.subtree).await?;
     let admin = session.admin()?;
     let before = admin.list_subtrees().await?;
@@ -76,7 +76,7 @@ async fn pin(session: &Session, subtree: SubtreeArgs, rank: Option<Rank>) -> Res
     done(session, subtree, epoch)
 }
 
-async fn spread(session: &Session, subtree: SubtreeId, spread: bool) -> Result<(), Failure> {
+async fn spread(session: &Session, subtree: SubtreeId, spread: bool) -> Result<()> {
     let admin = session.admin()?;
     let before = admin.list_subtrees().await?;
     let epoch = admin.spread_subtree(subtree, spread).await?;
@@ -123,7 +123,7 @@ pub fn unpinned_in_vain(subtrees: &[mon::Subtree], id: SubtreeId) -> Option<Stri
 /// Part of the warnings about pins and spreads while the balancer is off.
 const OFF: &str = "the balancer is off: this takes effect";
 
-async fn is_off(admin: &AdminClient) -> Result<bool, Failure> {
+async fn is_off(admin: &AdminClient) -> Result<bool> {
     let mode = admin.get_setting(settings::BALANCER_MODE).await?;
     Ok(settings::find(settings::BALANCER_MODE).and_then(|known| known.parse(&mode)) == Some(settings::BALANCER_OFF))
 }
@@ -132,7 +132,7 @@ fn warn(text: &str) {
     pando_rpc::complain!("pando: warning: {text}");
 }
 
-fn done(session: &Session, subtree: SubtreeId, epoch: Epoch) -> Result<(), Failure> {
+fn done(session: &Session, subtree: SubtreeId, epoch: Epoch) -> Result<()> {
     session.confirm(json!({"subtree": subtree.0, "map_epoch": epoch.0}))
 }
 
@@ -147,7 +147,7 @@ pub fn by_subtree(subtrees: &[mon::Subtree], loads: &[mon::RankLoadOf]) -> BTree
         .collect()
 }
 
-async fn ls(session: &Session) -> Result<(), Failure> {
+async fn ls(session: &Session) -> Result<()> {
     let subtrees = session.admin()?.list_subtrees().await?;
     let loads = by_subtree(&subtrees, &session.admin()?.list_loads().await?);
     let mut rows = Vec::new();
@@ -206,7 +206,6 @@ pub fn fields(subtree: &mon::Subtree, load: Option<&mon::SubtreeLoad>) -> Map<St
 }
 
 fn row(depth: usize, subtree: &mon::Subtree, load: Option<&mon::SubtreeLoad>) -> Vec<String> {
-    let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
     let rank = |rank: u32| Rank(rank).to_string();
     let pin = subtree.pin.map(rank).into_iter().chain(subtree.spread.then(|| "spread".to_owned()));
     let pin = pin.collect::<Vec<_>>().join(",");

@@ -16,7 +16,7 @@ use serde_json::json;
 use self::frame::Line;
 use self::screen::Screen;
 use crate::args::TopArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::interrupts::Interrupts;
 use crate::output;
 use crate::session::Session;
@@ -27,7 +27,7 @@ const MAX_SCREEN_ROWS: u32 = 200;
 /// The screen loses its figures if an update takes longer.
 const UPDATE_LIMIT: Duration = Duration::from_millis(3500);
 
-pub async fn run(session: &Session, args: &TopArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: &TopArgs) -> Result<()> {
     let has_terminal = std::io::stdout().is_terminal() && std::io::stdin().is_terminal();
     let is_live = has_terminal && !session.json && args.count.is_none();
     let limit = args.limit.unwrap_or(if is_live { MAX_SCREEN_ROWS } else { PRINTED_ROWS });
@@ -52,7 +52,7 @@ pub async fn run(session: &Session, args: &TopArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn show_live(session: &Session, request: GetActivityRequest, interval: Duration) -> Result<(), Failure> {
+async fn show_live(session: &Session, request: GetActivityRequest, interval: Duration) -> Result<()> {
     // A wrong address or credential ends the command. Later failures are shown, and may pass.
     let mut answer = Ok(session.admin()?.activity(request).await?);
     let admin = session.mon()?.with_limit(UPDATE_LIMIT).admin();

@@ -19,14 +19,15 @@ use std::time::Duration;
 use pando_client::{Client, TrashEntry};
 use pando_grammar::duration;
 use pando_proto::{Error, Reason};
+use serde_json::{Map, Value};
 
 use crate::args::TrashCommand;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output::{self, bytes_text, nanos, object_with, text_of, time_text};
 use crate::session::Session;
 use crate::subtrees;
 
-pub async fn run(session: &Session, client: &Client, command: TrashCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, command: TrashCommand) -> Result<()> {
     match command {
         TrashCommand::On { dir, keep, expire_early } => on(session, client, &dir, keep, expire_early).await,
         TrashCommand::Off { dir } => off(session, client, &dir).await,
@@ -37,8 +38,8 @@ pub async fn run(session: &Session, client: &Client, command: TrashCommand) -> R
     }
 }
 
-fn print_json(dir: &Path, keep: Duration, expires_early: bool) -> Result<(), Failure> {
-    output::object(object_with(dir, [("keep_seconds", keep.as_secs().into()), ("expires_early", expires_early.into())]))
+fn trash_object(dir: &Path, keep: Duration, expires_early: bool) -> Map<String, Value> {
+    object_with(dir, [("keep_seconds", keep.as_secs().into()), ("expires_early", expires_early.into())])
 }
 
 fn time_kept(keep: Duration, expires_early: bool) -> String {
@@ -46,59 +47,41 @@ fn time_kept(keep: Duration, expires_early: bool) -> String {
 }
 
 /// Returns the time for which the own trash of a directory keeps its entries.
-async fn own_period(client: &Client, dir: &Path) -> Result<Option<Duration>, Failure> {
+async fn own_period(client: &Client, dir: &Path) -> Result<Option<Duration>> {
     let ino = client.metadata(dir).await?.ino();
     let map = client.map();
     let trash = map.subtrees.values().find(|subtree| subtree.root.0 == ino && subtree.trash_seconds > 0);
     Ok(trash.map(|trash| Duration::from_secs(trash.trash_seconds)))
 }
 
-async fn on(
-    session: &Session,
-    client: &Client,
-    dir: &Path,
-    keep: Option<Duration>,
-    expires_early: bool,
-) -> Result<(), Failure> {
+async fn on(session: &Session, client: &Client, dir: &Path, keep: Option<Duration>, expires_early: bool) -> Result<()> {
     let keep = keep.or(own_period(client, dir).await?).unwrap_or(duration::DAY);
     pando_client::internal::set_trash(client, dir, Some(keep), expires_early).await?;
-    match session.json {
-        true => print_json(dir, keep, expires_early),
-        false => {
-            output::line(format!("Deletions in {} are kept for {}.", text_of(dir), time_kept(keep, expires_early)))
-        }
-    }
+    let text = format!("Deletions in {} are kept for {}.", text_of(dir), time_kept(keep, expires_early));
+    session.report(trash_object(dir, keep, expires_early), text)
 }
 
-async fn off(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
+async fn off(session: &Session, client: &Client, dir: &Path) -> Result<()> {
     if own_period(client, dir).await?.is_none() {
         let error = Error::new(Reason::UnknownId, "has no trash of its own: `pando trash ls` lists the directories");
         return Err(Failure::from(error).at(dir));
     }
     client.set_trash(dir, None).await?;
-    match session.json {
-        true => output::object(object_with(dir, [])),
-        false => output::line(format!(
-            "Existing entries stay until they expire. `pando trash empty {}` deletes them.",
-            text_of(dir)
-        )),
-    }
+    let text = format!("Existing entries stay until they expire. `pando trash empty {}` deletes them.", text_of(dir));
+    session.report(object_with(dir, []), text)
 }
 
-async fn empty(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
+async fn empty(session: &Session, client: &Client, dir: &Path) -> Result<()> {
     client.empty_trash(dir).await?;
-    match session.json {
-        true => output::object(object_with(dir, [])),
-        false => output::line("The trash is empty. Its space becomes free in the background."),
-    }
+    session.report(object_with(dir, []), "The trash is empty. Its space becomes free in the background.")
 }
 
-async fn list_trashes(session: &Session, client: &Client) -> Result<(), Failure> {
+async fn list_trashes(session: &Session, client: &Client) -> Result<()> {
     let mut trashes = client.own_trashes().await?;
     subtrees::update_paths(client, trashes.iter_mut().map(|trash| (trash.subtree, &mut trash.path))).await;
     trashes.sort_by(|one, other| one.path.cmp(&other.path));
     if session.json {
-        return trashes.iter().try_for_each(|it| print_json(&it.path, it.keep, it.expires_early));
+        return trashes.iter().try_for_each(|it| output::object(trash_object(&it.path, it.keep, it.expires_early)));
     }
     if trashes.is_empty() && !client.trashes().is_empty() {
         return output::line("None of your directories has a trash. An administrator can run `pando trash on DIR`.");
@@ -111,7 +94,7 @@ async fn list_trashes(session: &Session, client: &Client) -> Result<(), Failure>
     output::table(&["DIRECTORY", "KEEPS"], &rows)
 }
 
-async fn list_entries(session: &Session, client: &Client, path: &Path, descends: bool) -> Result<(), Failure> {
+async fn list_entries(session: &Session, client: &Client, path: &Path, descends: bool) -> Result<()> {
     let entries = client.list_trash(path, descends).await?;
     if session.json {
         return entries.iter().try_for_each(|entry| {
@@ -139,8 +122,6 @@ async fn list_entries(session: &Session, client: &Client, path: &Path, descends:
             text_of(path) + if metadata.is_dir() { "/" } else { "" },
         ]
     };
-    output::table(
-        &["DELETED (UTC)", "KEPT UNTIL", "USER", "SIZE", "INO", "PATH"],
-        &entries.iter().map(row).collect::<Vec<_>>(),
-    )
+    let rows = Vec::from_iter(entries.iter().map(row));
+    output::table(&["DELETED (UTC)", "KEPT UNTIL", "USER", "SIZE", "INO", "PATH"], &rows)
 }

@@ -9,12 +9,12 @@ use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
 
 use crate::args::UmountArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 
 /// A mount that gives no answer in this time counts as alive.
 const PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-pub fn run(args: &UmountArgs) -> Result<(), Failure> {
+pub fn run(args: &UmountArgs) -> Result<()> {
     if args.if_dead {
         // The kernel answers at once for a dead mount. One that is stopped does not answer at all.
         let (sender, answer) = std::sync::mpsc::channel();
@@ -49,7 +49,7 @@ pub fn run(args: &UmountArgs) -> Result<(), Failure> {
 }
 
 /// Refuses a directory that is not the mount point of a Pando file system.
-pub fn check_is_pando(dir: &Path) -> Result<MountEntry, Failure> {
+pub fn check_is_pando(dir: &Path) -> Result<MountEntry> {
     let shown = dir.display();
     match MountEntry::at(dir).map_err(|error| Failure::local(dir, &error))? {
         Some(entry) if entry.is_pando() => Ok(entry),
@@ -71,7 +71,7 @@ fn sync(dir: &Path) -> Result<(), Errno> {
     }
 }
 
-fn detach(args: &UmountArgs) -> Result<(), Failure> {
+fn detach(args: &UmountArgs) -> Result<()> {
     // Only root can end the calls of programs. For another user, a detached mount would silently stay in use.
     let is_forced = args.force && rustix::process::geteuid().is_root();
     let mut flags = UnmountFlags::empty();

@@ -18,7 +18,7 @@ use pando_proto::{Error, Reason};
 use serde_json::json;
 
 use crate::args::{Engine, UpArgs};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::interrupts::Interrupts;
 use crate::output;
 use crate::session::Session;
@@ -28,7 +28,7 @@ use crate::verbs::{console, mount, s3};
 /// Time between two checks whether a daemon has ended by itself.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-pub async fn run(args: UpArgs, json: bool) -> Result<(), Failure> {
+pub async fn run(args: UpArgs, json: bool) -> Result<()> {
     let mut interrupts = Interrupts::watch()?;
     let options = options(&args)?;
     if args.s3.is_some() && !cfg!(feature = "s3") {
@@ -114,7 +114,7 @@ fn what_stays(args: &UpArgs) -> String {
     }
 }
 
-fn options(args: &UpArgs) -> Result<Options, Failure> {
+fn options(args: &UpArgs) -> Result<Options> {
     Ok(Options {
         metadata_store: args.metadata_store.as_deref().map(parse_store).transpose()?,
         data_store: args.data_store.as_deref().map(parse_store).transpose()?,
@@ -167,7 +167,7 @@ fn json_line(
     cluster: &LocalCluster,
     console: Option<OpenConsoleResponse>,
     gateway: Option<&s3::Running>,
-) -> Result<(), Failure> {
+) -> Result<()> {
     output::object(json!({
         "data": args.data().map(|data| output::shown(data.as_os_str().as_encoded_bytes())),
         "mons": cluster.mon_addresses(),
@@ -184,7 +184,7 @@ async fn announce(
     cluster: &LocalCluster,
     console: Option<OpenConsoleResponse>,
     gateway: Option<&s3::Running>,
-) -> Result<(), Failure> {
+) -> Result<()> {
     let mons = cluster.mon_addresses().join(",");
     let mds = mds(cluster);
     let copies = match args.replicas() {

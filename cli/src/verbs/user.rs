@@ -21,7 +21,7 @@ use pando_rpc::tls::Authority;
 use serde_json::{Value, json};
 
 use crate::args::{AuthorityArgs, RightArgs, SubtreeName, UserCommand};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::session::{Session, finish};
 use crate::verbs::secure;
 use crate::{output, subtrees};
@@ -29,7 +29,7 @@ use crate::{output, subtrees};
 /// The paths of subtrees.
 type Paths = BTreeMap<SubtreeId, Vec<u8>>;
 
-pub async fn run(session: &Session, command: UserCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, command: UserCommand) -> Result<()> {
     match command {
         UserCommand::Add { name, viewer, rights, authority } => add(session, name, viewer, &rights, &authority).await,
         UserCommand::Withdraw { name, paths } => withdraw(session, name, &paths).await,
@@ -38,13 +38,7 @@ pub async fn run(session: &Session, command: UserCommand) -> Result<(), Failure>
     }
 }
 
-async fn add(
-    session: &Session,
-    name: String,
-    is_viewer: bool,
-    rights: &RightArgs,
-    args: &AuthorityArgs,
-) -> Result<(), Failure> {
+async fn add(session: &Session, name: String, is_viewer: bool, rights: &RightArgs, args: &AuthorityArgs) -> Result<()> {
     let authority = if name == ANONYMOUS { None } else { find_authority(session, args)? };
     // A wrong name must not leave subtrees behind.
     Role::in_name(&name).map_err(|cause| Error::new(Reason::InvalidRequest, cause))?;
@@ -76,7 +70,7 @@ async fn add(
 }
 
 /// Opens the authority in the named or the default directory, or else beside the credential in use, as `pando up` has it.
-fn find_authority(session: &Session, args: &AuthorityArgs) -> Result<Option<Authority>, Failure> {
+fn find_authority(session: &Session, args: &AuthorityArgs) -> Result<Option<Authority>> {
     let beside = session.credential.as_deref().and_then(Path::parent);
     let found = [Some(args.dir()), beside].into_iter().flatten().find(|dir| Authority::exists_in(dir));
     Ok(args.dir.as_deref().or(found).map(Authority::open).transpose()?)
@@ -91,11 +85,7 @@ fn squash_of(args: &RightArgs) -> Option<Squash> {
 }
 
 /// Makes the directories of the arguments subtrees, and returns the rights to them.
-pub async fn rights_of(
-    session: &Session,
-    args: &RightArgs,
-    before: Option<&User>,
-) -> Result<Vec<mon::DirectoryRight>, Failure> {
+pub async fn rights_of(session: &Session, args: &RightArgs, before: Option<&User>) -> Result<Vec<mon::DirectoryRight>> {
     let right_before = |subtree| before.and_then(|user| user.rights.get(&subtree).copied());
     let right = if args.rw { Right::Write } else { Right::Read };
     let mut rights = Vec::new();
@@ -129,14 +119,14 @@ pub async fn rights_of(
 }
 
 /// Returns the inode of the directory for a right.
-async fn check_directory(session: &Session, path: &Path) -> Result<Ino, Failure> {
+async fn check_directory(session: &Session, path: &Path) -> Result<Ino> {
     let client = session.client().await?;
     let checked = walk_without_links(&client, path).await;
     finish(client, checked).await.map_err(|failure| failure.at(path))
 }
 
 /// Follows no symlink, because a user who may write there could point it to the directory of another user.
-pub async fn walk_without_links(client: &Client, path: &Path) -> Result<Ino, Failure> {
+pub async fn walk_without_links(client: &Client, path: &Path) -> Result<Ino> {
     let refuse = |errno, text: &str| Failure::from(Error::explained(errno, text.to_owned()));
     let mut walked = PathBuf::from("/");
     let mut inodes = vec![Ino::ROOT];
@@ -155,9 +145,7 @@ pub async fn walk_without_links(client: &Client, path: &Path) -> Result<Ino, Fai
             let text = format!("{link} is a symlink, which a user may have made: name the directory itself");
             return Err(refuse(Errno::ELOOP, &text));
         }
-        if !found.is_dir() {
-            return Err(refuse(Errno::ENOTDIR, "is no directory: name its parent"));
-        }
+        found.is_dir().ok_or_else(|| refuse(Errno::ENOTDIR, "is no directory: name its parent"))?;
         if found.is_in_snapshot() {
             return Err(subtrees::in_snapshot());
         }
@@ -173,7 +161,7 @@ fn replaced() -> Error {
     Error::explained(Errno::ESTALE, "was replaced just now: check it, and try again".to_owned())
 }
 
-async fn withdraw(session: &Session, name: String, places: &[SubtreeName]) -> Result<(), Failure> {
+async fn withdraw(session: &Session, name: String, places: &[SubtreeName]) -> Result<()> {
     let unknown = |text: String| Failure::from(Error::new(Reason::UnknownId, format!("{text}: see `pando user ls`")));
     let user = find(session, &name).await?.ok_or_else(|| unknown(format!("there is no user {name}")))?;
     let mut rights = Vec::new();
@@ -190,18 +178,18 @@ async fn withdraw(session: &Session, name: String, places: &[SubtreeName]) -> Re
     session.confirm(json!({"name": name}))
 }
 
-async fn find(session: &Session, name: &str) -> Result<Option<User>, Failure> {
+async fn find(session: &Session, name: &str) -> Result<Option<User>> {
     let list = session.admin()?.access_list().await?;
     Ok(list.users.iter().find(|user| user.name == name).map(User::from_proto))
 }
 
-async fn paths(session: &Session) -> Result<Paths, Failure> {
+async fn paths(session: &Session) -> Result<Paths> {
     let subtrees = session.admin()?.list_subtrees().await?;
     Ok(subtrees.into_iter().map(|subtree| (SubtreeId(subtree.id), subtree.path_hint.to_vec())).collect())
 }
 
 /// Adds or changes a user, and prints the outcome.
-async fn change(session: &Session, user: mon::User) -> Result<(), Failure> {
+async fn change(session: &Session, user: mon::User) -> Result<()> {
     let name = user.name.clone();
     let mons = session.mon()?;
     let before = mons.get_map(Epoch(0)).await?;
@@ -215,7 +203,7 @@ async fn change(session: &Session, user: mon::User) -> Result<(), Failure> {
 }
 
 /// Prints all that a user may do now. Earlier commands may have given it more than the last one.
-async fn describe(session: &Session, name: &str) -> Result<(), Failure> {
+async fn describe(session: &Session, name: &str) -> Result<()> {
     match find(session, name).await? {
         Some(user) if !session.json && user.role == Role::Client => {
             let rights = rights_text(&user, &paths(session).await?);
@@ -243,7 +231,7 @@ fn rights_text(user: &User, paths: &Paths) -> String {
     if texts.is_empty() { "nothing".to_owned() } else { texts.join(", ") }
 }
 
-async fn revoke(session: &Session, name: Option<String>, serial: Option<String>) -> Result<(), Failure> {
+async fn revoke(session: &Session, name: Option<String>, serial: Option<String>) -> Result<()> {
     let request = RevokeRequest { name: name.unwrap_or_default(), serial: serial.unwrap_or_default() };
     let epoch = session.admin()?.revoke(request.clone()).await?;
     if session.json {
@@ -258,7 +246,7 @@ async fn revoke(session: &Session, name: Option<String>, serial: Option<String>)
     Ok(())
 }
 
-async fn ls(session: &Session) -> Result<(), Failure> {
+async fn ls(session: &Session) -> Result<()> {
     let list = session.admin()?.access_list().await?;
     let paths = paths(session).await?;
     let users = list.users.iter().map(|user| (&user.name, User::from_proto(user)));

@@ -12,7 +12,7 @@ use rustix::fs::{Advice, Mode, OFlags};
 use serde_json::json;
 
 use crate::args::WarmArgs;
-use crate::failure::{Failure, Failures};
+use crate::failure::{Failure, Failures, Result};
 use crate::output;
 use crate::progress::Progress;
 
@@ -37,12 +37,9 @@ struct Found {
     errors: Vec<(PathBuf, io::Error)>,
 }
 
-pub async fn run(args: WarmArgs, is_json: bool) -> Result<(), Failure> {
+pub async fn run(args: WarmArgs, is_json: bool) -> Result<()> {
     let progress = Progress::new(is_json);
-    let mut jobs = Vec::new();
-    for path in args.paths.iter().rev() {
-        jobs.push(first_job(path, &progress)?);
-    }
+    let jobs = args.paths.iter().rev().map(|path| first_job(path, &progress)).collect::<Result<_>>()?;
     let dropped_before = dropped_bytes(&args.paths);
     let fills_disk = dropped_before.is_some();
     let mut failures = Failures::default();
@@ -88,7 +85,7 @@ fn dropped_bytes(paths: &[PathBuf]) -> Option<u64> {
 }
 
 /// Returns the job for a path that the user has named. The path has to be on a mount.
-fn first_job(path: &Path, progress: &Progress) -> Result<Job, Failure> {
+fn first_job(path: &Path, progress: &Progress) -> Result<Job> {
     let failure = |error: io::Error| Failure::local(path, &error);
     let real = fs::canonicalize(path).map_err(failure)?;
     let mount = real.ancestors().find_map(|dir| MountEntry::at(dir).ok().flatten());

@@ -22,7 +22,7 @@ use pando_launcher::{LEFTOVERS_CURE, STEP_VARIABLE, Users, git_settings, list_ah
 use self::messages::{Answer, Close, Request, Status};
 use super::job::{BASE_VARIABLE, OWN_FAILURE, Printer, mount_point};
 use crate::args::{CloseArgs, OpenArgs, WorkspaceCommand};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output::{self, object_with, text_of, time_text};
 use crate::session::Session;
 
@@ -31,7 +31,7 @@ const DAEMON_VARIABLE: &str = "PANDO_WORKSPACE_DAEMON";
 /// The longest wait for the status of a daemon.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub fn run(session: Result<Session, Failure>, command: WorkspaceCommand) -> ExitCode {
+pub fn run(session: Result<Session>, command: WorkspaceCommand) -> ExitCode {
     let outcome = session.and_then(|session| match &command {
         WorkspaceCommand::Open(args) if std::env::var_os(DAEMON_VARIABLE).is_some() => daemon::run(&session, args),
         WorkspaceCommand::Open(args) => crate::run(open(&session, args)),
@@ -65,7 +65,7 @@ fn is_own(entry: &MountEntry) -> bool {
 }
 
 /// Connects to the daemon of a mount, and returns its status. `None` if it has died.
-async fn connect(entry: &MountEntry) -> Result<Option<(Link, Status)>, Failure> {
+async fn connect(entry: &MountEntry) -> Result<Option<(Link, Status)>> {
     let refusal = |text: &str| Failure::Local(format!("{}: {text}", text_of(&entry.point)));
     if !is_own(entry) {
         return Err(refusal("the workspace belongs to another user: run the command as that user, or as root"));
@@ -104,7 +104,7 @@ fn not_unmounted(at: &Path, error: &io::Error) -> Failure {
     })
 }
 
-async fn open(session: &Session, args: &OpenArgs) -> Result<(), Failure> {
+async fn open(session: &Session, args: &OpenArgs) -> Result<()> {
     if let Some(entry) = find(&args.tree.at) {
         if connect(&entry).await?.is_some() {
             let text =
@@ -136,7 +136,7 @@ async fn open(session: &Session, args: &OpenArgs) -> Result<(), Failure> {
     session.confirm(status_object(&at, Some(&status)))
 }
 
-async fn exec(at: &Path, words: &[OsString]) -> Result<(), Failure> {
+async fn exec(at: &Path, words: &[OsString]) -> Result<()> {
     let entry = find(at).ok_or_else(|| none_at(at))?;
     let cure = "run `pando workspace close --force`, and start the job again";
     let (link, status) = connect(&entry).await?.ok_or_else(|| died(at, cure))?;
@@ -161,7 +161,7 @@ async fn exec(at: &Path, words: &[OsString]) -> Result<(), Failure> {
 
 /// Refuses to close a workspace that programs use, and makes the kernel write the pages of their mappings. Returns true if
 /// the callers of this command would keep it from an ordinary unmount.
-fn check_unused(entry: &MountEntry, paths: &[&Path], args: &CloseArgs) -> Result<bool, Failure> {
+fn check_unused(entry: &MountEntry, paths: &[&Path], args: &CloseArgs) -> Result<bool> {
     let steps_of = if args.promote { paths } else { &[] };
     let users = Users::after_wait(&entry.device, steps_of, args.promote, args.stop_leftovers);
     if let Some(names) = users.names() {
@@ -176,7 +176,7 @@ fn check_unused(entry: &MountEntry, paths: &[&Path], args: &CloseArgs) -> Result
     Ok(users.has_callers)
 }
 
-async fn close(session: &Session, args: &CloseArgs) -> Result<(), Failure> {
+async fn close(session: &Session, args: &CloseArgs) -> Result<()> {
     let at = &args.at;
     let Some(entry) = find(at) else { return if args.force { Ok(()) } else { Err(none_at(at)) } };
     if args.job.as_deref().is_some_and(|id| !entry.source.ends_with(&tag_of(id))) {
@@ -250,7 +250,7 @@ fn status_object(at: &Path, status: Option<&Status>) -> serde_json::Map<String, 
     object
 }
 
-async fn list(session: &Session) -> Result<(), Failure> {
+async fn list(session: &Session) -> Result<()> {
     let mut entries = MountEntry::all().map_err(|error| Failure::local("/proc", &error))?;
     // A bind mount shows the workspace of an earlier entry.
     let mut devices = std::collections::BTreeSet::new();

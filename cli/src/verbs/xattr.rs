@@ -8,14 +8,14 @@ use pando_client::{Client, XattrMode};
 use serde_json::json;
 
 use crate::args::XattrCommand;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output;
 use crate::session::Session;
 
 /// Linux accepts values up to this size.
 const MAX_VALUE_BYTES: u64 = 64 << 10;
 
-pub async fn run(session: &Session, client: &Client, command: &XattrCommand) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, command: &XattrCommand) -> Result<()> {
     match command {
         XattrCommand::Get { path, name, raw } => {
             let value = client.get_xattr(path, name.as_bytes()).await?;
@@ -33,7 +33,7 @@ pub async fn run(session: &Session, client: &Client, command: &XattrCommand) -> 
     }
 }
 
-fn print_value(name: &[u8], value: &[u8], raw: bool, json: bool) -> Result<(), Failure> {
+fn print_value(name: &[u8], value: &[u8], raw: bool, json: bool) -> Result<()> {
     if json {
         let mut fields = output::named("name", name, json!({}));
         output::put_name(&mut fields, "value", value);
@@ -47,14 +47,14 @@ fn print_value(name: &[u8], value: &[u8], raw: bool, json: bool) -> Result<(), F
 }
 
 /// Reads a value from standard input. One byte too many is enough for the error of the cluster.
-fn read_value() -> Result<Vec<u8>, Failure> {
+fn read_value() -> Result<Vec<u8>> {
     let mut value = Vec::new();
     let read = std::io::stdin().lock().take(MAX_VALUE_BYTES + 1).read_to_end(&mut value);
     read.map_err(|error| Failure::local("standard input", &error))?;
     Ok(value)
 }
 
-async fn list(client: &Client, path: &Path, json: bool) -> Result<(), Failure> {
+async fn list(client: &Client, path: &Path, json: bool) -> Result<()> {
     for name in client.list_xattr(path).await? {
         if json {
             output::object(output::named("name", &name, json!({})))?;

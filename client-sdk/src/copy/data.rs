@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use pando_proto::Errno;
+use smart_default::SmartDefault;
 
 use crate::{Error, File, Metadata, Result};
 
@@ -14,18 +15,14 @@ const BLOCK_BYTES: usize = 4096;
 const MIN_HOLE_BYTES: usize = 64 << 10;
 
 /// The size of a copy's reads, and their number at a time. The product is the memory that the copy takes.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, SmartDefault)]
 pub struct Pieces {
     /// The bytes of one piece.
+    #[default(4 << 20)]
     pub bytes: u64,
     /// The pieces that are under way.
+    #[default(4)]
     pub parallel: usize,
-}
-
-impl Default for Pieces {
-    fn default() -> Self {
-        Self { bytes: 4 << 20, parallel: 4 }
-    }
 }
 
 /// A file that is copied. Its calls fail with an `E`.

@@ -9,6 +9,7 @@ use pando_proto::{Errno, acl};
 use super::attributes::{Attempt, Attributes, CAPABILITY_XATTR, is_acl};
 use super::create::NewCopy;
 use crate::client::{call, request};
+use crate::error::NoneIf;
 use crate::path::{Base, Checked, check};
 use crate::{Client, Dir, Metadata, Result, XattrMode};
 
@@ -93,25 +94,15 @@ impl<'a> Target<'a> {
         for xattr in wanted.xattrs.iter().filter(is_early) {
             self.set_xattr_if_allowed(xattr).await?;
         }
-        let [exact, with_group, with_neither] = wanted.attempts();
-        let mut done = None;
-        for attempt in [exact, with_group] {
-            match self.set_inode(&attempt, &wanted, None).await {
-                Err(error) if error.errno() == Errno::EPERM => {}
-                copy => {
-                    done = Some((attempt, copy?));
-                    break;
-                }
+        let [mut attempt, fallbacks @ ..] = wanted.attempts();
+        let mut copy = self.set_inode(&attempt, &wanted, None).await;
+        for fallback in fallbacks {
+            if copy.as_ref().is_err_and(|error| error.errno() == Errno::EPERM) {
+                attempt = fallback;
+                copy = self.set_inode(&attempt, &wanted, None).await;
             }
         }
-        let (attempt, copy) = match done {
-            Some(done) => done,
-            None => {
-                let copy = self.set_inode(&with_neither, &wanted, None).await?;
-                (with_neither, copy)
-            }
-        };
-        if copy.has_acl() {
+        if copy?.has_acl() {
             self.remove_acls().await?;
         }
         for xattr in attempt.xattrs.iter().filter(|xattr| !is_early(xattr)) {
@@ -152,10 +143,7 @@ impl<'a> Target<'a> {
         // A change of the owner removes capabilities, so it comes first. Any change ends the ctime of a job (R158).
         self.set_inode(&exact, &copy.attributes, copy.job_identity).await?;
         for name in stale {
-            match self.client.remove_xattr_at(&self.path, self.follow, name).await {
-                Err(error) if error.errno() == Errno::ENODATA => {}
-                outcome => outcome?,
-            }
+            self.client.remove_xattr_at(&self.path, self.follow, name).await.none_if(&[Errno::ENODATA])?;
         }
         for xattr in &exact.xattrs {
             self.set_xattr(xattr).await?;
@@ -186,9 +174,6 @@ impl<'a> Target<'a> {
 
     /// Sets an attribute, unless only the owner may do that.
     async fn set_xattr_if_allowed(&self, xattr: &Xattr) -> Result<()> {
-        match self.set_xattr(xattr).await {
-            Err(error) if error.errno() == Errno::EPERM => Ok(()),
-            outcome => outcome,
-        }
+        self.set_xattr(xattr).await.none_if(&[Errno::EPERM]).map(drop)
     }
 }

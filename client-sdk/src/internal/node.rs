@@ -18,22 +18,8 @@ use crate::{Client, Dir, File, Metadata, OpenOptions, PutOptions, Reason, Result
 const DEADLINES_FOR_CHANGES: u32 = 5;
 
 /// A file or directory, by its inode or by a path from one. It takes any request, and a directory also the calls of a [`Dir`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Deref, derive_more::From)]
 pub struct Node(Dir);
-
-impl From<Dir> for Node {
-    fn from(dir: Dir) -> Self {
-        Self(dir)
-    }
-}
-
-impl std::ops::Deref for Node {
-    type Target = Dir;
-
-    fn deref(&self) -> &Dir {
-        &self.0
-    }
-}
 
 impl Node {
     /// Returns the place of an absolute path, without a request.

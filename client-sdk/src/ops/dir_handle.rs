@@ -46,9 +46,7 @@ impl Dir {
 
     pub(crate) async fn find_with_metadata(client: &Client, path: &Checked, follow: bool) -> Result<(Self, Metadata)> {
         let (found, lasting) = client.stat_with_path(path, follow).await?;
-        if !found.is_dir() {
-            return Err(Error::posix(Errno::ENOTDIR).at(path.original()));
-        }
+        found.is_dir().ok_or_else(|| Error::posix(Errno::ENOTDIR).at(path.original()))?;
         let was_unfilled = found.as_proto().is_unfilled;
         Ok((Self { client: client.clone(), path: lasting, ino: found.ino(), was_unfilled }, found))
     }

@@ -6,6 +6,7 @@ use pando_proto::Errno;
 use pando_proto::mds::GetInlineLimitRequest;
 
 use crate::client::{call, request};
+use crate::error::NoneIf;
 use crate::{Client, DirectoryLimit, InlineLimit, InlineLimitSource, Result, XattrMode, path};
 
 /// Extended attribute with the limit that was set on a directory itself.
@@ -49,10 +50,7 @@ impl Client {
             DirectoryLimit::Bytes(bytes) => bytes.to_string(),
             DirectoryLimit::Auto => "auto".to_owned(),
             DirectoryLimit::Inherit => {
-                return match self.remove_xattr(dir, XATTR).await {
-                    Err(error) if error.errno() == Errno::ENODATA => Ok(()),
-                    removed => removed,
-                };
+                return self.remove_xattr(dir, XATTR).await.none_if(&[Errno::ENODATA]).map(drop);
             }
         };
         self.set_xattr(dir, XATTR, value, XattrMode::Set).await

@@ -10,6 +10,7 @@ use pando_proto::mds::{
 use pando_proto::{Errno, Ino};
 
 use crate::client::{call, request, wrong_answer};
+use crate::error::NoneIf;
 use crate::path::{self, Checked};
 use crate::session::CallResult;
 use crate::{Client, FsStats, Location, Metadata, Result, SetTime};
@@ -111,11 +112,7 @@ impl Client {
     ///
     /// Errors: those of [`metadata`](Self::metadata), except ENOENT and ENOTDIR.
     pub async fn try_exists(&self, path: impl AsRef<Path>) -> Result<bool> {
-        match self.metadata(path).await {
-            Ok(_) => Ok(true),
-            Err(error) if matches!(error.errno(), Errno::ENOENT | Errno::ENOTDIR) => Ok(false),
-            Err(error) => Err(error),
-        }
+        Ok(self.metadata(path).await.none_if(&[Errno::ENOENT, Errno::ENOTDIR])?.is_some())
     }
 
     /// Checks the permissions of the user. `mask` is the sum of 4 (read), 2 (write) and 1 (execute or search). With 0,

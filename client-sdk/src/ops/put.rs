@@ -10,6 +10,7 @@ use pando_proto::{Errno, Reason};
 use super::names::DIR_MODE;
 use crate::client::{call, request};
 use crate::copy::{Pieces, copy_file_data};
+use crate::error::NoneIf;
 use crate::file::FILE_MODE;
 use crate::path::Checked;
 use crate::replace::{PRIVATE_MODE, Predecessor, Temporary, directory_of};
@@ -214,10 +215,7 @@ impl Client {
 
 /// Returns the permissions that a put passes on, if the path names a regular file.
 async fn find_predecessor(client: &Client, path: &Path) -> Result<Option<Predecessor>> {
-    let found = match client.symlink_metadata(path).await {
-        Err(error) if error.errno() == Errno::ENOENT => return Ok(None),
-        found => found?,
-    };
+    let Some(found) = client.symlink_metadata(path).await.none_if(&[Errno::ENOENT])? else { return Ok(None) };
     if !found.is_file() {
         return Ok(None);
     }

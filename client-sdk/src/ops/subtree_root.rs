@@ -78,14 +78,13 @@ impl Client {
     ) -> Result<Option<SubtreeId>> {
         let (found, lasting) = self.stat_with_path(&check(dir)?, true).await?;
         let at = |error: Error| error.at(dir.as_os_str().as_bytes());
-        if !found.is_dir() {
-            return Err(at(Error::with_message(Errno::ENOTDIR, "is no directory: name its parent")));
-        }
+        found.is_dir().ok_or_else(|| at(Error::with_message(Errno::ENOTDIR, "is no directory: name its parent")))?;
         if found.is_in_snapshot() {
             let text = "is in a snapshot, which cannot be changed: name the live directory";
             return Err(at(Error::with_message(Errno::EROFS, text)));
         }
         let root = Ino(found.ino());
+        let passing = [Reason::NotOwner, Reason::Unavailable, Reason::Overloaded, Reason::InUse];
         let finding = async {
             loop {
                 let map = mons.get_map(Epoch(0)).await?;
@@ -102,11 +101,7 @@ impl Client {
                     // The map decides, because another directory may have taken the path.
                     Ok(()) => continue,
                     // `InUse` means that the subtree is being split for another call.
-                    Err(error)
-                        if matches!(
-                            error.reason(),
-                            Reason::NotOwner | Reason::Unavailable | Reason::Overloaded | Reason::InUse
-                        ) => {}
+                    Err(error) if passing.contains(&error.reason()) => {}
                     // Another call may have been faster.
                     Err(error) => {
                         let map = mons.get_map(Epoch(0)).await?;

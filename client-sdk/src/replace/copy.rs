@@ -7,6 +7,7 @@ use pando_proto::Errno;
 
 use super::{ReplaceOptions, Replacement};
 use crate::copy::{Attributes, Pieces, copy_file_data};
+use crate::error::NoneIf;
 use crate::identity::masked;
 use crate::{Client, Error, File, Metadata, Result};
 
@@ -17,10 +18,7 @@ const PRIVILEGE_BITS: u32 = 0o6000;
 pub(crate) async fn copy_file(client: &Client, from: &Path, to: &Path) -> Result<u64> {
     let source = client.open(from).await?;
     let found = source.metadata().await?;
-    let earlier = match client.metadata(to).await {
-        Err(error) if error.errno() == Errno::ENOENT => None,
-        earlier => Some(earlier?),
-    };
+    let earlier = client.metadata(to).await.none_if(&[Errno::ENOENT])?;
     if earlier.as_ref().is_some_and(|earlier| earlier.ino() == source.ino()) {
         let error = Error::with_message(Errno::EINVAL, "a file cannot be copied to itself");
         return Err(error.at(to.as_os_str().as_bytes()));

@@ -9,11 +9,13 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use pando_proto::{Errno, Reason};
+use smart_default::SmartDefault;
 
 pub(crate) use self::copy::copy_file;
 pub(crate) use self::predecessor::{PRIVATE_MODE, Predecessor};
 pub use self::temporary::abandoned_temporaries;
 pub(crate) use self::temporary::{Temporaries, Temporary};
+use crate::error::NoneIf;
 use crate::file::FILE_MODE;
 use crate::{Client, Error, File, Metadata, OpenOptions, Result, path};
 
@@ -26,31 +28,20 @@ const MAY_READ: u32 = 4;
 const MAY_WRITE: u32 = 2;
 
 /// Options of a [`Replacement`].
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, SmartDefault)]
 #[must_use]
 pub struct ReplaceOptions {
+    #[default(FILE_MODE)]
     mode: u32,
     size_hint: u64,
     creates_new: bool,
+    #[default(true)]
     follows_symlink: bool,
     is_in_new_directory: bool,
     replaces_read_only: bool,
     /// The new file gets the setuid and setgid bits of the earlier one, if it gets its owner.
+    #[default(true)]
     keeps_privileges: bool,
-}
-
-impl Default for ReplaceOptions {
-    fn default() -> Self {
-        Self {
-            mode: FILE_MODE,
-            size_hint: 0,
-            creates_new: false,
-            follows_symlink: true,
-            is_in_new_directory: false,
-            replaces_read_only: false,
-            keeps_privileges: true,
-        }
-    }
 }
 
 impl ReplaceOptions {
@@ -178,9 +169,8 @@ impl Client {
     /// Errors: as [`symlink`](Self::symlink), without EEXIST; EISDIR.
     pub async fn replace_symlink(&self, target: impl AsRef<Path>, link: impl AsRef<Path>) -> Result<()> {
         let (target, link) = (target.as_ref(), link.as_ref());
-        match self.symlink(target, link).await {
-            Err(error) if error.errno() == Errno::EEXIST => {}
-            outcome => return outcome,
+        if self.symlink(target, link).await.none_if(&[Errno::EEXIST])?.is_some() {
+            return Ok(());
         }
         if self.read_link(link).await.is_ok_and(|present| present.as_os_str() == target.as_os_str()) {
             return Ok(());
@@ -197,9 +187,8 @@ impl Client {
     async fn find_target(&self, path: &Path, options: ReplaceOptions) -> Result<(PathBuf, Option<Metadata>)> {
         let mut path = path.to_owned();
         for _ in 0..MAX_LINKS {
-            let found = match self.symlink_metadata(&path).await {
-                Err(error) if error.errno() == Errno::ENOENT => return Ok((path, None)),
-                found => found?,
+            let Some(found) = self.symlink_metadata(&path).await.none_if(&[Errno::ENOENT])? else {
+                return Ok((path, None));
             };
             if options.creates_new {
                 return Err(error_at(Errno::EEXIST, &path));

@@ -7,6 +7,7 @@ use pando_proto::mds::Xattr;
 
 use super::MAY_READ;
 use crate::copy::{Attributes, CAPABILITY_XATTR, Target, is_acl};
+use crate::error::NoneIf;
 use crate::internal::uid_of;
 use crate::{Client, Metadata, Result};
 
@@ -30,16 +31,11 @@ impl Predecessor {
     /// Also reads the ACL and the other extended attributes of the file at `path`. Capabilities end with a content.
     pub async fn read(client: &Client, path: &Path, found: &Metadata) -> Result<Self> {
         let mut predecessor = Self::of(found);
-        let names = match client.list_xattr(path).await {
-            Err(error) if error.errno() == Errno::ENOENT => Vec::new(),
-            names => names?,
-        };
+        let names = client.list_xattr(path).await.none_if(&[Errno::ENOENT])?.unwrap_or_default();
         for name in names.into_iter().filter(|name| name != CAPABILITY_XATTR) {
-            match client.get_xattr(path, &name).await {
-                // It was removed meanwhile, or the owner has denied itself the right to read. An ACL needs no such right.
-                Err(error) if matches!(error.errno(), Errno::ENOENT | Errno::ENODATA | Errno::EACCES) => {}
-                value => predecessor.0.xattrs.push(Xattr { name, value: value? }),
-            }
+            // It was removed meanwhile, or the owner has denied itself the right to read. An ACL needs no such right.
+            let value = client.get_xattr(path, &name).await.none_if(&[Errno::ENOENT, Errno::ENODATA, Errno::EACCES])?;
+            predecessor.0.xattrs.extend(value.map(|value| Xattr { name, value }));
         }
         Ok(predecessor)
     }

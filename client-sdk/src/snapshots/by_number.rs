@@ -46,17 +46,11 @@ impl Client {
         if shown != shown_number(0, Ino(dir.target().base)) {
             path = path.join(BY_NUMBER.as_bytes()).join(shown.0.to_string().as_bytes());
         }
+        let absences = [Errno::ESTALE, Errno::ENOENT, Errno::EACCES, Errno::ENOTDIR, Errno::ELOOP];
         match self.stat_with_path(&path, false).await {
             Ok((found, place)) => Ok((found.ino() == shown.0).then(|| SnapshotPath::start(place))),
             // A real entry `.snapshots` can be of any kind.
-            Err(error)
-                if matches!(
-                    error.errno(),
-                    Errno::ESTALE | Errno::ENOENT | Errno::EACCES | Errno::ENOTDIR | Errno::ELOOP
-                ) && !self.is_ended() =>
-            {
-                Ok(None)
-            }
+            Err(error) if absences.contains(&error.errno()) && !self.is_ended() => Ok(None),
             Err(error) => Err(error),
         }
     }

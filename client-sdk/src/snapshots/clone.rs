@@ -95,11 +95,8 @@ async fn clone_with_links(client: &Client, request: &CloneTreeRequest, top: &Che
     let name = &check(to)?;
     // The search may take long, so the most common refusal comes first.
     if client.stat(name, false).await.is_ok() {
-        return Err(Error::with_message(
-            Errno::EEXIST,
-            "the name of the clone exists: choose another one, or remove it first",
-        )
-        .at(name.original()));
+        let message = "the name of the clone exists: choose another one, or remove it first";
+        return Err(Error::with_message(Errno::EEXIST, message).at(name.original()));
     }
     let links = Links::find(client, top, request.takes_ownership).await;
     let links = links.map_err(|error| explain(error, SPLIT_ADVICE).at(name.original()))?;

@@ -10,10 +10,10 @@ use pando_proto::mds::change_clone_request::Change;
 use pando_proto::mds::{self, ChangeCloneRequest, ListClonesRequest};
 use pando_rpc::ParallelWalk;
 
-use crate::client::call;
-use crate::path::{Checked, check};
+use crate::client::{call, request};
+use crate::path::check;
 use crate::types::from_nanos;
-use crate::{Client, Dir, FileKind, ReadDirOptions, Result};
+use crate::{Client, Dir, Error, FileKind, ReadDirOptions, Result};
 
 /// Directories of one clone that are listed at the same time.
 const PARALLEL_DIRS: usize = 16;
@@ -109,7 +109,19 @@ impl Client {
     ///
     /// Errors: ENOENT, ENOTDIR, EACCES.
     pub async fn clones(&self, dir: impl AsRef<Path>) -> Result<Vec<CloneInfo>> {
-        Clones::at(self, dir.as_ref())?.list().await
+        let dir = &check(dir.as_ref())?;
+        let mut clones = Vec::new();
+        let mut after = 0;
+        loop {
+            let request = request!(self, dir, ListClonesRequest { after, ..Default::default() });
+            let page = call!(self, dir, ListClones, request)?;
+            clones.extend(page.clones.into_iter().map(CloneInfo::from_proto));
+            after = page.next;
+            if after == 0 {
+                clones.sort_by(|one, other| one.path.cmp(&other.path));
+                return Ok(clones);
+            }
+        }
     }
 
     /// Lets the cluster remove a clone after a time, or with `None` lets it stay. A rename of the clone also lets it stay.
@@ -125,7 +137,7 @@ impl Client {
         lifetime: Option<CloneLifetime>,
     ) -> Result<CloneEnd> {
         let change = lifetime.map_or(Change::Lasts(true), |lifetime| Change::Lifetime(lifetime.to_proto()));
-        Clones::at(self, clone.as_ref())?.change(change).await
+        self.change_clone(clone.as_ref(), change).await
     }
 
     /// Lets a clone whose end follows this session end after `delay` instead. Any other end stays. A success shows that the
@@ -133,7 +145,7 @@ impl Client {
     ///
     /// Errors: as [`set_clone_lifetime`](Self::set_clone_lifetime).
     pub async fn release_clone(&self, clone: impl AsRef<Path>, delay: Duration) -> Result<CloneEnd> {
-        Clones::at(self, clone.as_ref())?.change(Change::Release(CloneLifetime::For(delay).to_proto().seconds)).await
+        self.change_clone(clone.as_ref(), Change::Release(CloneLifetime::For(delay).to_proto().seconds)).await
     }
 
     /// Returns the sizes of the files in a clone that share no content. Without a counted [`usage`](Self::usage), the call
@@ -141,68 +153,32 @@ impl Client {
     ///
     /// Errors: ENOENT, ENOTDIR, EACCES.
     pub async fn own_bytes(&self, clone: impl AsRef<Path>) -> Result<u64> {
-        own_bytes(self, clone.as_ref()).await
-    }
-}
-
-/// The clones in and below a directory.
-struct Clones<'c> {
-    client: &'c Client,
-    dir: Checked,
-}
-
-impl<'c> Clones<'c> {
-    fn at(client: &'c Client, dir: &Path) -> Result<Self> {
-        let dir = check(dir)?;
-        Ok(Self { client, dir })
-    }
-
-    async fn list(self) -> Result<Vec<CloneInfo>> {
-        let Self { client, dir } = self;
-        let mut clones = Vec::new();
-        let mut after = 0;
-        loop {
-            let request =
-                ListClonesRequest { caller: client.caller(), target: Some(dir.target()), after, ..Default::default() };
-            let page = call!(client, &dir, ListClones, request)?;
-            clones.extend(page.clones.into_iter().map(CloneInfo::from_proto));
-            after = page.next;
-            if after == 0 {
-                clones.sort_by(|one, other| one.path.cmp(&other.path));
-                return Ok(clones);
-            }
+        let clone = clone.as_ref();
+        if let Some(usage) = self.usage(clone).await?.filter(|usage| usage.is_complete) {
+            return Ok(usage.bytes);
         }
+        let top = self.open_dir(clone).await?;
+        let tops = Vec::from_iter((!top.was_unfilled_clone()).then_some(top));
+        let is_out_of_reach = |error: &Error| matches!(error.errno(), Errno::EACCES | Errno::ENOENT | Errno::ESTALE);
+        let mut bytes = 0u64;
+        let mut walk = ParallelWalk::new(PARALLEL_DIRS, tops, own_entries);
+        while let Some(found) = walk.next().await {
+            let (own_bytes, subdirs) = match found {
+                Err(error) if is_out_of_reach(&error) && !self.is_ended() => continue,
+                found => found?,
+            };
+            bytes = bytes.saturating_add(own_bytes);
+            walk.add(subdirs);
+        }
+        Ok(bytes)
     }
 
-    /// Changes the end of the clone whose top the directory is.
-    async fn change(self, change: Change) -> Result<CloneEnd> {
-        let Self { client, dir } = self;
-        let request = ChangeCloneRequest { caller: client.caller(), target: Some(dir.target()), change: Some(change) };
-        Ok(CloneEnd::from_proto(call!(client, &dir, ChangeClone, request)?.end))
+    /// Changes the end of the clone whose top is `clone`.
+    async fn change_clone(&self, clone: &Path, change: Change) -> Result<CloneEnd> {
+        let clone = &check(clone)?;
+        let request = request!(self, clone, ChangeCloneRequest { change: Some(change) });
+        Ok(CloneEnd::from_proto(call!(self, clone, ChangeClone, request)?.end))
     }
-}
-
-async fn own_bytes(client: &Client, clone: &Path) -> Result<u64> {
-    if let Some(usage) = client.usage(clone).await?.filter(|usage| usage.is_complete) {
-        return Ok(usage.bytes);
-    }
-    let top = client.open_dir(clone).await?;
-    let tops = Vec::from_iter((!top.was_unfilled_clone()).then_some(top));
-    let mut bytes = 0u64;
-    let mut walk = ParallelWalk::new(PARALLEL_DIRS, tops, own_entries);
-    while let Some(found) = walk.next().await {
-        let (own_bytes, subdirs) = match found {
-            Err(error)
-                if matches!(error.errno(), Errno::EACCES | Errno::ENOENT | Errno::ESTALE) && !client.is_ended() =>
-            {
-                continue;
-            }
-            found => found?,
-        };
-        bytes = bytes.saturating_add(own_bytes);
-        walk.add(subdirs);
-    }
-    Ok(bytes)
 }
 
 /// Returns the bytes of the files in a directory that share nothing, and the subdirectories that may have more.

@@ -12,6 +12,7 @@ use pando_rpc::ParallelWalk;
 
 use super::clone::Cleanup;
 use crate::client::{call, request};
+use crate::error::NoneIf;
 use crate::path::Checked;
 use crate::{Client, Dir, Error, ReadDirOptions, Result};
 
@@ -192,11 +193,9 @@ impl Links {
 async fn join(client: &Client, draft: &Checked, link: JoinLink) -> Result<()> {
     let name = link.further.clone();
     let request = request!(client, draft, ChangeCloneRequest { change: Some(Change::Join(Box::new(link))) });
-    match call!(client, draft, ChangeClone, request) {
-        // The clone omits what its user may not copy, such as a device.
-        Err(error) if error.errno() == Errno::ENOENT => Ok(()),
-        outcome => outcome.map(drop).map_err(|error| error.only_at(&name)),
-    }
+    // The clone omits what its user may not copy, such as a device.
+    let outcome = call!(client, draft, ChangeClone, request).none_if(&[Errno::ENOENT]);
+    outcome.map(drop).map_err(|error| error.only_at(&name))
 }
 
 /// Lets the cluster remove a draft now. If that fails, the draft ends with the session.

@@ -10,6 +10,7 @@ use pando_proto::mds::{ReaddirRequest, ReaddirResponse, ReadlinkRequest};
 use pando_proto::snapshots::DIRECTORY;
 
 use crate::client::{call, request};
+use crate::error::NoneIf;
 use crate::file::OpenFile;
 use crate::path::{Checked, check, check_name};
 use crate::{Client, DirEntry, File, Metadata, Result};
@@ -96,14 +97,10 @@ impl SnapshotPath {
     /// Finds an entry of this directory.
     pub async fn find(&self, client: &Client, name: &[u8]) -> Result<Option<(Metadata, Self)>> {
         check_name(name)?;
-        let (found, lasting) = match client.stat_with_path(&self.checked().join(name), false).await {
-            Err(error) if error.errno() == Errno::ENOENT => return Ok(None),
-            found => found?,
-        };
+        let found = client.stat_with_path(&self.checked().join(name), false).await;
+        let Some((found, lasting)) = found.none_if(&[Errno::ENOENT])? else { return Ok(None) };
         // A real `.snapshots` has appeared.
-        if !found.is_in_snapshot() {
-            return Err(crate::Error::posix(Errno::ESTALE));
-        }
+        found.is_in_snapshot().ok_or_else(|| crate::Error::posix(Errno::ESTALE))?;
         Ok(Some((found, if self.lists_snapshots() { Self::start(lasting) } else { self.entry(name) })))
     }
 

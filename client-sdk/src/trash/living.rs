@@ -8,6 +8,7 @@ use pando_proto::mds::{self, Attr, FileKind, Xattr};
 
 use super::place::{Entry, Place};
 use crate::copy::{Pieces, copy_file_data};
+use crate::error::NoneIf;
 use crate::file::OpenFile;
 use crate::path::{Base, Checked};
 use crate::{Error, File, OpenOptions, Result};
@@ -42,10 +43,7 @@ impl<'a> LivingInode<'a> {
             }
             Ok::<_, Error>(attr)
         };
-        match checking.await {
-            Err(error) if error.errno() == Errno::EACCES => Ok(None),
-            found => found.map(Some).map_err(|error| self.explain(error)),
-        }
+        checking.await.none_if(&[Errno::EACCES]).map_err(|error| self.explain(error))
     }
 
     /// Returns the inode as the trash would. A large file has neither a body nor a placement.

@@ -130,13 +130,10 @@ impl Client {
             let below = map.with_descendants([trash.subtree]).into_iter().filter(|id| *id != trash.subtree);
             for subtree in std::iter::once(trash.subtree).chain(below) {
                 let Some(root) = map.subtrees.get(&subtree).map(|it| it.root.0) else { continue };
-                match self.access_at(&Checked::default().relative_to(Base { ino: root, subtree }), SEARCH).await {
-                    Ok(()) => {
-                        own.push(trash);
-                        break;
-                    }
-                    Err(error) if place::is_out_of_reach(&error) => {}
-                    Err(error) => return Err(error),
+                let start = Checked::default().relative_to(Base { ino: root, subtree });
+                if place::if_in_reach(self.access_at(&start, SEARCH).await)?.is_some() {
+                    own.push(trash);
+                    break;
                 }
             }
         }

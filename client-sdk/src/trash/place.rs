@@ -13,6 +13,7 @@ use pando_proto::mds::{self, ReadTrashRequest, ReadTrashResponse, ReaddirRequest
 use pando_proto::{Errno, holds_uploads};
 
 use crate::client::{call, request};
+use crate::error::NoneIf;
 use crate::path::Checked;
 use crate::{Client, Dir, Error, ReadDirOptions, Result, path};
 
@@ -49,16 +50,16 @@ pub(super) struct Place {
 /// Returns the path time of a directory (R163), or 0 if it does not matter or the caller may not list the directory.
 async fn path_time(client: &Client, dir: &Path) -> Result<i64> {
     let Some(dir) = &path::check(dir).ok().filter(|_dir| crate::internal::uid_of(client) != 0) else { return Ok(0) };
-    match call!(client, dir, Readdir, request!(client, dir, ReaddirRequest { limit: 1, ..ReaddirRequest::default() })) {
-        Err(error) if is_out_of_reach(&error) => Ok(0),
-        page => Ok(page?.path_time),
-    }
+    let request = request!(client, dir, ReaddirRequest { limit: 1, ..ReaddirRequest::default() });
+    Ok(if_in_reach(call!(client, dir, Readdir, request))?.map_or(0, |page| page.path_time))
 }
 
-/// Returns true if an error only says that a directory is not there for the caller.
-pub(super) fn is_out_of_reach(error: &Error) -> bool {
-    matches!(error.errno(), Errno::ENOENT | Errno::ENOTDIR | Errno::EACCES)
-        || error.errno() == Errno::ESTALE && error.reason() != pando_proto::Reason::StaleSession
+/// Returns `None` if an error only says that a directory is not there for the caller.
+pub(super) fn if_in_reach<T>(outcome: Result<T>) -> Result<Option<T>> {
+    match outcome {
+        Err(error) if error.errno() == Errno::ESTALE && error.reason() != pando_proto::Reason::StaleSession => Ok(None),
+        outcome => outcome.none_if(&[Errno::ENOENT, Errno::ENOTDIR, Errno::EACCES]),
+    }
 }
 
 /// Returns true if a read has failed because a directory of a clone has no room for its entries (R106). Nothing uses
@@ -74,10 +75,8 @@ pub(super) fn names_of(path: &Path) -> Result<Vec<&OsStr>> {
         let text = "a path in the trash cannot contain `..`: write it out";
         return Err(Error::with_message(Errno::EINVAL, text).at(path.as_os_str().as_bytes()));
     }
-    Ok(path
-        .components()
-        .filter_map(|part| if let Component::Normal(name) = part { Some(name) } else { None })
-        .collect())
+    let name_of = |part| if let Component::Normal(name) = part { Some(name) } else { None };
+    Ok(path.components().filter_map(name_of).collect())
 }
 
 fn path_from(names: &[&OsStr]) -> PathBuf {
@@ -87,10 +86,7 @@ fn path_from(names: &[&OsStr]) -> PathBuf {
 impl Place {
     /// Returns the living directory at a path, if the caller can reach one.
     pub async fn living(client: &Client, names: &[&OsStr]) -> Result<Option<Self>> {
-        match Self::open(client, path_from(names)).await {
-            Err(error) if is_out_of_reach(&error) => Ok(None),
-            place => place.map(Some),
-        }
+        if_in_reach(Self::open(client, path_from(names)).await)
     }
 
     pub async fn open(client: &Client, path: PathBuf) -> Result<Self> {
@@ -169,9 +165,7 @@ impl Place {
 
     /// Does the same as [`entries`](Self::entries), but a directory that is out of reach has none.
     pub async fn reachable_entries(&self, name: Option<&OsStr>) -> Result<Entries> {
-        self.entries(name)
-            .await
-            .or_else(|error| if is_out_of_reach(&error) { Ok(Entries::default()) } else { Err(error) })
+        Ok(if_in_reach(self.entries(name).await)?.unwrap_or_default())
     }
 
     /// Returns the living directories in this living one.
@@ -192,7 +186,7 @@ impl Place {
             }
             Ok(())
         };
-        listing.await.or_else(|error| if is_out_of_reach(&error) { Ok(()) } else { Err(error) })?;
+        if_in_reach(listing.await)?;
         Ok(children)
     }
 

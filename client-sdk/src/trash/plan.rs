@@ -22,6 +22,7 @@ use super::preview::{PlannedEntry, RestoreChoice};
 use super::restore::{RestoreOptions, Restored};
 use super::survey::Survey;
 use crate::copy::is_unfinished;
+use crate::error::NoneIf;
 use crate::{Client, Dir, Error, QuotaUsage, Result};
 
 /// Names that are looked up at the same time.
@@ -45,6 +46,7 @@ pub(super) struct Files {
 }
 
 /// A directory that a restore creates or fills.
+#[derive(Default)]
 pub(super) struct Folder {
     /// The number of the folder that contains this one, and the name there. The first folder has neither.
     pub parent: Option<(usize, Bytes)>,
@@ -77,18 +79,7 @@ impl Folder {
         }
         let path = survey.history[model].path.clone();
         let model = if survey.history[model].removal.is_some() { Some(survey.place_of(model).await?) } else { None };
-        Ok(Self {
-            parent,
-            path,
-            attr,
-            model,
-            removal,
-            may_exist,
-            destination: None,
-            is_skipped: false,
-            is_unfinished: false,
-            files,
-        })
+        Ok(Self { parent, path, attr, model, removal, may_exist, files, ..Self::default() })
     }
 
     /// Returns true if the restore has to create the directory of this folder.
@@ -221,7 +212,7 @@ impl<'a> Plan<'a> {
         self.left_out.push(planned);
         let text = "exists, and a restore replaces nothing: restore `--to` another path, or `--merge` what is missing";
         let taken = || Error::with_message(Errno::EEXIST, text).at(dir.checked().join(name).original());
-        self.options.merges.then_some(()).ok_or_else(taken)
+        self.options.merges.ok_or_else(taken)
     }
 
     /// Finds the directories that exist, and checks that the other names are free and may be created.
@@ -278,14 +269,12 @@ impl<'a> Plan<'a> {
         let lookups: Vec<_> = list.iter().map(|(name, _)| dir.metadata(OsStr::from_bytes(name))).collect();
         let found: Vec<_> = stream::iter(lookups).buffered(PARALLEL_LOOKUPS).collect().await;
         for ((name, entry), found) in std::mem::take(list).into_iter().zip(found) {
-            match found {
-                Ok(found) if self.options.merges && is_unfinished_copy(&found, &entry) => list.push((name, entry)),
-                Ok(_) => {
-                    let planned = PlannedEntry::of(source.path_of(&entry.key.name), &entry, RestoreChoice::Existing);
-                    self.note_taken(dir, &name, planned)?;
-                }
-                Err(error) if error.errno() == Errno::ENOENT => list.push((name, entry)),
-                Err(error) => return Err(error),
+            if found.none_if(&[Errno::ENOENT])?.is_none_or(|it| self.options.merges && is_unfinished_copy(&it, &entry))
+            {
+                list.push((name, entry));
+            } else {
+                let planned = PlannedEntry::of(source.path_of(&entry.key.name), &entry, RestoreChoice::Existing);
+                self.note_taken(dir, &name, planned)?;
             }
         }
         Ok(())
@@ -314,10 +303,9 @@ impl<'a> Plan<'a> {
     /// Refuses a restore that would make space low, because the trash would then drop the rest of its entries (R100).
     async fn check_space(&self, path: &Path) -> Result<()> {
         let files = self.folders.iter().filter(|folder| !folder.is_skipped).flat_map(Folder::entries);
-        let sizes: BTreeMap<u64, u64> = files
-            .filter(|entry| !entry.is_linked)
-            .map(|entry| (entry.key.ino, entry.attr.size.saturating_sub(entry.attr.hole_bytes)))
-            .collect();
+        let sizes =
+            files.filter(|it| !it.is_linked).map(|it| (it.key.ino, it.attr.size.saturating_sub(it.attr.hole_bytes)));
+        let sizes: BTreeMap<u64, u64> = sizes.collect();
         let space = self.client.space().await?;
         let check = |subject: &str, largest_file: u64, used_bytes: u64, free_bytes: u64| {
             let bytes = sizes.values().copied().filter(|size| *size <= largest_file).fold(0, u64::saturating_add);
@@ -326,7 +314,7 @@ impl<'a> Plan<'a> {
                 free_bytes.saturating_sub(used_bytes.saturating_add(bytes) / LOW_SPACE_DIVISOR).max(free_bytes / 2);
             let text =
                 format!("the copy needs {bytes} bytes, and {subject} has room for {room}: add OSDs, or restore a part");
-            (bytes <= room).then_some(()).ok_or_else(|| refusal(Errno::ENOSPC, &text, path))
+            (bytes <= room).ok_or_else(|| refusal(Errno::ENOSPC, &text, path))
         };
         // R143: each directory may have its own inline limit, so all files count that could be inline.
         if let Some(free_bytes) = space.metadata_free_bytes {

@@ -36,18 +36,8 @@ impl PlannedEntry {
     pub(super) fn of(path: PathBuf, entry: &Entry, choice: RestoreChoice) -> Self {
         let program = &entry.remover.program;
         let program = (!program.is_empty()).then(|| OsString::from_vec(program.to_vec()));
-        Self {
-            path,
-            ino: entry.key.ino,
-            is_dir: entry.is_dir(),
-            removed_at: from_nanos(entry.key.removed_at),
-            program,
-            choice,
-        }
-    }
-
-    fn restored(path: PathBuf, entry: &Entry) -> Self {
-        Self::of(path, entry, RestoreChoice::Restored)
+        let removed_at = from_nanos(entry.key.removed_at);
+        Self { path, ino: entry.key.ino, is_dir: entry.is_dir(), removed_at, program, choice }
     }
 }
 
@@ -84,9 +74,10 @@ impl RestorePlan<'_> {
     /// all below it.
     pub fn entries(&self) -> impl Iterator<Item = PlannedEntry> {
         let restored = self.0.folders.iter().filter(|folder| !folder.is_skipped).flat_map(|folder| {
-            let own = folder.restored_removal().map(|entry| PlannedEntry::restored(folder.path.clone(), entry));
+            let restored = |path, entry| PlannedEntry::of(path, entry, RestoreChoice::Restored);
+            let own = folder.restored_removal().map(|entry| restored(folder.path.clone(), entry));
             let path_of = |entry: &Entry| folder.path.join(OsStr::from_bytes(&entry.key.name));
-            let files = folder.entries().map(move |entry| PlannedEntry::restored(path_of(entry), entry));
+            let files = folder.entries().map(move |entry| restored(path_of(entry), entry));
             own.into_iter().chain(files)
         });
         restored.chain(self.0.left_out.iter().cloned())

@@ -11,12 +11,14 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use pando_proto::mds::DataHome;
 use pando_proto::{Errno, Reason};
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 
 use super::content::{self, MAX_CONTENTS, read_contents};
 use super::living::LivingInode;
 use super::place::{Entry, PARALLEL_PLACES, Place};
 use super::plan::{Files, Folder, Plan};
 use crate::copy::{Created, Target, create_dir};
+use crate::error::NoneIf;
 use crate::path::Checked;
 use crate::{Client, Condition, Dir, Error, PutOptions, Result};
 
@@ -27,11 +29,12 @@ const PARALLEL_GROUPS: usize = 8;
 pub(super) const DEFAULT_SINCE: Duration = Duration::from_secs(600);
 
 /// Options for [`Client::restore`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, SmartDefault)]
 #[non_exhaustive]
 pub struct RestoreOptions {
     /// Entries come back if they were removed at most so long before the last one. The default is ten minutes. Each other
     /// time implies [`of_all_programs`](Self::of_all_programs).
+    #[default(DEFAULT_SINCE)]
     pub since: Duration,
     /// All entries of that time come back, also those that were no part of the last deletion.
     pub of_all_programs: bool,
@@ -45,19 +48,6 @@ pub struct RestoreOptions {
     pub merges: bool,
     /// The inode number of the entry, if the path was removed several times. The default is the last removal.
     pub ino: Option<u64>,
-}
-
-impl Default for RestoreOptions {
-    fn default() -> Self {
-        Self {
-            since: DEFAULT_SINCE,
-            of_all_programs: false,
-            takes_uncertain: false,
-            to: None,
-            merges: false,
-            ino: None,
-        }
-    }
 }
 
 /// The result of [`Client::restore`].
@@ -195,14 +185,12 @@ impl Restore<'_> {
 
     /// Returns a directory, and whether it is new. A living directory and a removed one may have the same name.
     async fn create_directory(&self, dir: &Dir, name: &Bytes) -> Result<(Dir, bool)> {
-        match create_dir(&Target::new(self.client, &dir.checked().join(name)), None, None).await {
-            Ok(ino) => {
-                self.outcome.lock().directories += 1;
-                Ok((dir.child(name, ino), true))
-            }
-            Err(error) if error.errno() == Errno::EEXIST => Ok((dir.open_dir(OsStr::from_bytes(name)).await?, false)),
-            Err(error) => Err(error),
-        }
+        let created = create_dir(&Target::new(self.client, &dir.checked().join(name)), None, None).await;
+        let Some(ino) = created.none_if(&[Errno::EEXIST])? else {
+            return Ok((dir.open_dir(OsStr::from_bytes(name)).await?, false));
+        };
+        self.outcome.lock().directories += 1;
+        Ok((dir.child(name, ino), true))
     }
 
     async fn finish_directory(&self, folders: &[Folder], at: usize) -> Result<()> {
@@ -216,11 +204,8 @@ impl Restore<'_> {
         // The digest makes a directory an S3 key, or lets it go with its last key. The attributes would end it (R149).
         let Some(digest) = attr.digest else { return Ok(()) };
         let options = PutOptions::default().digest(digest).condition(Condition::PRESENT);
-        match self.client.put_dir_at(dir.checked(), &options).await {
-            // The restored mode may forbid the change.
-            Err(error) if matches!(error.errno(), Errno::EACCES | Errno::EPERM) => Ok(()),
-            outcome => outcome.map(drop),
-        }
+        // The restored mode may forbid the change.
+        self.client.put_dir_at(dir.checked(), &options).await.none_if(&[Errno::EACCES, Errno::EPERM]).map(drop)
     }
 
     /// Copies each inode once, and then adds the further names.
@@ -303,13 +288,7 @@ impl Restore<'_> {
 
     /// Counts a name that somebody has taken since the plan was made.
     fn unless_taken<T>(&self, result: Result<T>) -> Result<Option<T>> {
-        match result {
-            Err(error) if error.errno() == Errno::EEXIST => {
-                self.outcome.lock().existing += 1;
-                Ok(None)
-            }
-            result => result.map(Some),
-        }
+        result.none_if(&[Errno::EEXIST]).inspect(|made| self.outcome.lock().existing += u64::from(made.is_none()))
     }
 
     fn count_file(&self, bytes: u64, has_owner: bool) {

@@ -13,6 +13,7 @@ use super::content::read_dir_xattrs;
 use super::place::{PARALLEL_PLACES, Place, find_removals, names_of, nothing_kept};
 use super::plan::{forbidden, refusal};
 use super::restore::{DEFAULT_SINCE, RestoreOptions};
+use crate::error::NoneIf;
 use crate::{Client, Result};
 
 /// See the [module](self).
@@ -139,10 +140,9 @@ impl<'a> Survey<'a> {
         facts.attr = *self.client.stat(path, false).await?.as_proto();
         if facts.attr.mode_with_acl.is_some() {
             for name in acl::XATTRS {
-                match self.client.get_xattr_at(path, false, name).await {
-                    Err(error) if matches!(error.errno(), Errno::ENODATA | Errno::EOPNOTSUPP) => {}
-                    value => facts.acls.push(Xattr { name: name.into(), value: value? }),
-                }
+                let value =
+                    self.client.get_xattr_at(path, false, name).await.none_if(&[Errno::ENODATA, Errno::EOPNOTSUPP])?;
+                facts.acls.extend(value.map(|value| Xattr { name: name.into(), value }));
             }
         }
         Ok(facts)

@@ -9,6 +9,7 @@
 
 use std::path::{Path, PathBuf};
 
+use pando_client::internal::NoneIf;
 use pando_client::{Client, Epoch, Errno, Ino, QuotaChange, XattrMode};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -64,10 +65,7 @@ impl Volumes {
 
     /// Creates the driver's own directories, unless they exist.
     pub async fn prepare(&self) -> pando_client::Result<()> {
-        match self.client.create_dir_with_mode(self.root.join(PRIVATE), 0o700).await {
-            Err(error) if error.errno() != Errno::EEXIST => return Err(error),
-            _ => {}
-        }
+        self.client.create_dir_with_mode(self.root.join(PRIVATE), 0o700).await.none_if(&[Errno::EEXIST])?;
         for dir in [NEW, REMOVED, SNAPSHOTS] {
             self.client.create_dir_all(self.private(dir, "")).await?;
         }

@@ -95,7 +95,7 @@ pub fn publish(volume: &str, staged: &Path, target: &Path, is_read_only: bool) -
         Place::Living { .. } => {
             let is_same = read_only_at(target)? == (is_read_only || read_only_at(staged)?);
             let refusal = || Status::already_exists("the volume is published there with another value of `readonly`");
-            return is_same.then_some(()).ok_or_else(refusal);
+            return is_same.ok_or_else(refusal);
         }
     }
     let temporary = std::env::temp_dir();

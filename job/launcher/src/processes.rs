@@ -32,6 +32,8 @@ impl MountNamespace {
 }
 
 /// A process that has not exited.
+#[derive(derive_more::Display)]
+#[display("{} ({id})", name.escape_debug())]
 pub(crate) struct Process {
     /// Its number in `/proc`, which may be that of another PID namespace.
     pub id: u32,
@@ -52,12 +54,6 @@ impl Process {
 
     pub fn signal(&self, signal: Signal) {
         let _ = pidfd_send_signal(&self.dir, signal);
-    }
-}
-
-impl std::fmt::Display for Process {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "{} ({})", self.name.escape_debug(), self.id)
     }
 }
 

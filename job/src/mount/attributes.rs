@@ -1,15 +1,13 @@
 //! The attributes of a job's inodes in the form of the kernel, and the other way round.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{Errno, FileAttr, FileType, INodeNo, TimeOrNow};
-use pando_client::internal::file_kind_of;
+use pando_client::internal::{file_kind_of, from_nanos};
 use pando_fuse::shared::convert::{self, BLOCK_BYTES, PREFERRED_IO_BYTES};
 use pando_job_tree::{NodeId, Tree};
 use pando_proto::mds::FileKind;
-use rustix::time::{ClockId, clock_gettime};
-
-const NANOS_PER_SECOND: i64 = 1_000_000_000;
+use pando_rpc::{Clock as _, SystemClock};
 
 pub fn errno(errno: pando_proto::Errno) -> Errno {
     Errno::from_i32(errno.0)
@@ -17,8 +15,7 @@ pub fn errno(errno: pando_proto::Errno) -> Errno {
 
 /// Returns the time for a change.
 pub fn now() -> i64 {
-    let now = clock_gettime(ClockId::Realtime);
-    now.tv_sec.saturating_mul(NANOS_PER_SECOND).saturating_add(now.tv_nsec)
+    SystemClock.wall_nanos()
 }
 
 /// Converts a time of a `setattr`. One that the cluster cannot store becomes the nearest one that it can.
@@ -26,11 +23,6 @@ pub fn nanos(time: TimeOrNow, now: i64) -> i64 {
     let TimeOrNow::SpecificTime(time) = time else { return now };
     let count = |span: Duration| i64::try_from(span.as_nanos()).unwrap_or(i64::MAX);
     time.duration_since(UNIX_EPOCH).map_or_else(|before| -count(before.duration()), count)
-}
-
-fn time(nanos: i64) -> SystemTime {
-    let span = Duration::from_nanos(nanos.unsigned_abs());
-    if nanos < 0 { UNIX_EPOCH - span } else { UNIX_EPOCH + span }
 }
 
 pub fn file_type(kind: FileKind) -> FileType {
@@ -45,9 +37,9 @@ pub fn of(tree: &Tree, id: NodeId) -> pando_job_tree::Result<FileAttr> {
         size: found.size,
         // A mapping may have data that only the kernel knows, and `tar --sparse` does not read a file without blocks.
         blocks: stored_bytes.div_ceil(BLOCK_BYTES).max(u64::from(found.kind == FileKind::File && found.size > 0)),
-        atime: time(found.atime),
-        mtime: time(found.mtime),
-        ctime: time(found.ctime),
+        atime: from_nanos(found.atime),
+        mtime: from_nanos(found.mtime),
+        ctime: from_nanos(found.ctime),
         crtime: UNIX_EPOCH,
         kind: file_type(found.kind),
         perm: found.mode as u16,

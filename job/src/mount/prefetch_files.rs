@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use pando_client::internal::uid_of;
+use pando_client::internal::{NoneIf, uid_of};
 use pando_client::{Client, DirEntry, Errno, Metadata, OpenOptions, PutOptions, ReadDirOptions, Result};
 use pando_job_tree::Prefetched;
 use pando_job_tree::prefetch::{HEADER_BYTES, NextFile};
@@ -162,10 +162,7 @@ impl PrefetchFiles {
 
     /// Creates the directory, and removes old files there. Returns false if the file of this command has to stay.
     async fn make_place(&self, dir: &Path, base: &Path, may_replace: bool) -> Result<bool> {
-        match self.client.create_dir_with_mode(dir, DIRECTORY_MODE).await {
-            Err(error) if error.errno() != Errno::EEXIST => return Err(error),
-            _ => {}
-        }
+        self.client.create_dir_with_mode(dir, DIRECTORY_MODE).await.none_if(&[Errno::EEXIST])?;
         let own_name = self.own_name(base);
         let prefix = base_prefix(base);
         let mut kept = 1;

@@ -14,7 +14,7 @@ use pando_mds_core::repair::WrittenBytes;
 use pando_proto::generation::count_of;
 use pando_proto::mds::InodeRecord;
 use pando_proto::osd::{ObjectId, StatResponse};
-use pando_proto::{Error, Ino, PgId, PoolId, Reason};
+use pando_proto::{Ino, PgId, PoolId, Reason, Result};
 
 use crate::records::get;
 use crate::{PARALLEL_READS, Pools};
@@ -31,7 +31,7 @@ const READ_BYTES: u64 = 1 << 20;
 pub(crate) type Identity = (u64, Option<u32>, u64, u64, u64, bool);
 
 /// Returns the size of an inline file, unless its body is whole.
-pub(crate) async fn lost_in_body(pools: &Pools, ino: Ino, inode: &InodeRecord) -> Result<u64, Error> {
+pub(crate) async fn lost_in_body(pools: &Pools, ino: Ino, inode: &InodeRecord) -> Result<u64> {
     let body = get(&pools.records, Key::body_of(ino, inode)).await?;
     let is_whole = body.is_some_and(|body| body_length(&body).is_ok_and(|length| length == inode.size));
     Ok(if is_whole { 0 } else { inode.size })
@@ -64,18 +64,12 @@ impl<'a> Content<'a> {
 
     /// Returns values that are equal for two files only if they have lost the same bytes.
     pub fn identity(&self) -> Identity {
-        (
-            self.first.ino,
-            self.first.vintage,
-            self.end,
-            self.inode.hole_bytes,
-            losses_before(self.inode),
-            self.may_be_outdated,
-        )
+        let ObjectId { ino, vintage, .. } = self.first;
+        (ino, vintage, self.end, self.inode.hole_bytes, losses_before(self.inode), self.may_be_outdated)
     }
 
     /// Returns an upper bound for the lost bytes.
-    pub async fn lost_bytes(&self) -> Result<u64, Error> {
+    pub async fn lost_bytes(&self) -> Result<u64> {
         // `hole_bytes` is a lower bound.
         let written = self.inode.size.saturating_sub(self.inode.hole_bytes);
         let pool = PoolId(self.first.pool);
@@ -111,13 +105,13 @@ impl<'a> Content<'a> {
     fn stats(
         &self,
         indexes: impl Iterator<Item = u64>,
-    ) -> impl futures_util::Stream<Item = Result<(u64, StatResponse), Error>> {
+    ) -> impl futures_util::Stream<Item = Result<(u64, StatResponse)>> {
         let stat = async |index| Ok((index, self.pools.within(self.pools.objects.stat(self.object(index))).await?));
         stream::iter(indexes).map(stat).buffered(PARALLEL_READS)
     }
 
     /// Returns the bytes that placement groups with a loss do not have, up to `limit`.
-    async fn gaps(&self, limit: u64) -> Result<u64, Error> {
+    async fn gaps(&self, limit: u64) -> Result<u64> {
         let pg_of = |index: u64| self.map.pg_of_object(PoolId(self.first.pool), Ino(self.first.ino), index);
         let object_size = self.inode.object_size;
         let mut indexes = written_within(self.inode, 0..self.end);
@@ -145,7 +139,7 @@ impl<'a> Content<'a> {
     }
 
     /// Returns the indexes of all objects that may exist.
-    async fn candidates(&self) -> Result<Vec<u64>, Error> {
+    async fn candidates(&self) -> Result<Vec<u64>> {
         let mut indexes = Vec::from_iter(0..self.count().min(MAX_UNLISTED));
         if self.count() > MAX_UNLISTED {
             let groups = self.map.pgs.keys().filter(|pg| pg.pool.0 == self.first.pool);
@@ -156,7 +150,7 @@ impl<'a> Content<'a> {
     }
 
     /// Returns the indexes from [`MAX_UNLISTED`] on that a placement group has.
-    async fn list(&self, pg: PgId) -> Result<Vec<u64>, Error> {
+    async fn list(&self, pg: PgId) -> Result<Vec<u64>> {
         let mut indexes = Vec::new();
         loop {
             let after = self.object(indexes.last().copied().unwrap_or(MAX_UNLISTED - 1));
@@ -169,14 +163,14 @@ impl<'a> Content<'a> {
         }
     }
 
-    async fn read_into(&self, found: &mut WrittenBytes, index: u64, stat: StatResponse) -> Result<(), Error> {
+    async fn read_into(&self, found: &mut WrittenBytes, index: u64, stat: StatResponse) -> Result<()> {
         for offset in (0..stat.size).step_by(READ_BYTES as usize) {
             found.add(&self.read(index, stat, offset).await?);
         }
         Ok(())
     }
 
-    async fn read(&self, index: u64, stat: StatResponse, offset: u64) -> Result<Bytes, Error> {
+    async fn read(&self, index: u64, stat: StatResponse, offset: u64) -> Result<Bytes> {
         let read = self.pools.objects.read(self.object(index), stat.generation, offset, READ_BYTES);
         match self.pools.within(read).await {
             // The file has changed, and the caller notices that.

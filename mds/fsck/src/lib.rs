@@ -42,7 +42,7 @@ use pando_mon_client::MapWatch;
 use pando_osd_client::ObjectClient;
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::osd::ObjectId;
-use pando_proto::{ClientId, Error, Ino, PgId, Reason, ShardId};
+use pando_proto::{ClientId, Error, Ino, PgId, Reason, Result, ShardId};
 use pando_rpc::{Net, Shutdown};
 
 use loops::Suspects;
@@ -86,19 +86,14 @@ pub struct Pools {
 
 impl Pools {
     /// Connects to the stores that the map names.
-    pub async fn connect(
-        net: Arc<dyn Net>,
-        map: &MapWatch,
-        shutdown: &Shutdown,
-        timeout: Duration,
-    ) -> Result<Self, Error> {
+    pub async fn connect(net: Arc<dyn Net>, map: &MapWatch, shutdown: &Shutdown, timeout: Duration) -> Result<Self> {
         let records = records::connect(Arc::clone(&net), map, shutdown).await?;
         // Only mutations need a session.
         let objects = ObjectClient::new(Arc::clone(&net), map.clone(), ClientId(0), shutdown.clone());
         Ok(Self { net, map: map.clone(), records, objects, timeout })
     }
 
-    async fn within<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    async fn within<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {
         let late = |_| Err(Error::new(Reason::Timeout, "a placement group of the data pool does not answer"));
         tokio::time::timeout(self.timeout, call).await.unwrap_or_else(late)
     }
@@ -130,7 +125,7 @@ struct Collected {
 }
 
 /// Checks everything.
-pub async fn check(pools: &Pools, options: Options, progress: &impl Progress) -> Result<Report, Error> {
+pub async fn check(pools: &Pools, options: Options, progress: &impl Progress) -> Result<Report> {
     let map = pools.map.current();
     let collected = RefCell::new(Collected { parts: Parts::new(), suspicions: Vec::new(), inodes: 0, objects: 0 });
     let groups: Vec<PgId> = pools.map.current().pgs.keys().copied().filter(|pg| pg.pool != METADATA_POOL).collect();
@@ -200,17 +195,14 @@ async fn examine_damage(
     options: Options,
     lasting: Vec<Suspicion>,
     report: &mut Report,
-) -> Result<(), Error> {
+) -> Result<()> {
     let mut findings = Vec::new();
     for suspicion in lasting {
         match suspicion {
             Suspicion::Finding(finding) => findings.push(finding),
             Suspicion::Record(shard, key, error) => {
-                report.problems.push(Problem {
-                    cause: Cause::Record(shard, key, error),
-                    path: None,
-                    place: Place::Tree,
-                });
+                let cause = Cause::Record(shard, key, error);
+                report.problems.push(Problem { cause, path: None, place: Place::Tree });
             }
         }
     }
@@ -233,9 +225,8 @@ async fn examine_damage(
         let place = Place::of(&loss, way.as_ref());
         (Cause::Loss(loss), place)
     });
-    for ((cause, place), path) in of_findings.chain(of_losses).zip(std::mem::take(&mut report.plan.paths)) {
-        report.problems.push(Problem { cause, path, place });
-    }
+    let located = of_findings.chain(of_losses).zip(std::mem::take(&mut report.plan.paths));
+    report.problems.extend(located.map(|((cause, place), path)| Problem { cause, path, place }));
     report.problems.sort_by(|one, other| one.path.cmp(&other.path));
     Ok(())
 }
@@ -259,12 +250,7 @@ fn compare(tree: &mut TreeCheck, item: Item) -> Option<Suspicion> {
 }
 
 /// Reads the records of a shard page by page.
-async fn collect_shard(
-    pools: &Pools,
-    shard: ShardId,
-    options: Options,
-    collected: &RefCell<Collected>,
-) -> Result<(), Error> {
+async fn collect_shard(pools: &Pools, shard: ShardId, options: Options, collected: &RefCell<Collected>) -> Result<()> {
     let end = &Bytes::from_static(END_OF_TREE);
     let bodies = &Cell::new(MIN_PAGE_BODIES);
     let mut pages = Pages::new(Bytes::new(), |from: Bytes| async move {
@@ -293,7 +279,7 @@ async fn collect_shard(
 }
 
 impl Collected {
-    fn add_record(&mut self, shard: ShardId, key: Bytes, value: Bytes, options: Options) -> Result<(), Error> {
+    fn add_record(&mut self, shard: ShardId, key: Bytes, value: Bytes, options: Options) -> Result<()> {
         // Other records are fences of the OSDs.
         let Some(decoded) = Key::decode(shard, &key) else { return Ok(()) };
         if let Some(ino) = decoded.file_of_body() {
@@ -316,7 +302,7 @@ impl Collected {
 }
 
 /// Lists the objects of a placement group page by page.
-async fn collect_objects(pools: &Pools, pg: PgId, collected: &RefCell<Collected>) -> Result<(), Error> {
+async fn collect_objects(pools: &Pools, pg: PgId, collected: &RefCell<Collected>) -> Result<()> {
     let mut after: Option<ObjectId> = None;
     loop {
         let (objects, more) = pools.within(pools.objects.list(pg, after, 0)).await?;
@@ -375,7 +361,8 @@ pub enum Cause {
 }
 
 /// The trees that have names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum Place {
     /// The living tree, with its clones.
     Tree,

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use pando_proto::{Error, Ino};
+use pando_proto::{Ino, Result};
 
 use crate::parts::{Item, PartFile, Parts};
 
@@ -25,11 +25,11 @@ impl Suspects {
     }
 
     /// Adds directories, each with its parent.
-    pub fn extend(&mut self, parents: impl IntoIterator<Item = (Ino, Ino)>) -> Result<(), Error> {
+    pub fn extend(&mut self, parents: impl IntoIterator<Item = (Ino, Ino)>) -> Result<()> {
         parents.into_iter().try_for_each(|(ino, parent)| self.add(ino, parent, parent))
     }
 
-    fn add(&mut self, ino: Ino, parent: Ino, ancestor: Ino) -> Result<(), Error> {
+    fn add(&mut self, ino: Ino, parent: Ino, ancestor: Ino) -> Result<()> {
         // The root is its own parent.
         if ino == Ino::ROOT || ancestor == Ino::ROOT {
             return Ok(());
@@ -39,7 +39,7 @@ impl Suspects {
     }
 
     /// Returns a few directories with their parents. All directories that are in or below a loop are among them.
-    pub async fn narrow_down(mut self) -> Result<BTreeMap<Ino, Ino>, Error> {
+    pub async fn narrow_down(mut self) -> Result<BTreeMap<Ino, Ino>> {
         // A chain that ends loses its last directory in each round. So only loops remain if none has left.
         let mut count_before = u64::MAX;
         while self.count > MAX_IN_MEMORY && self.count < count_before {
@@ -56,7 +56,7 @@ impl Suspects {
         Ok(parents)
     }
 
-    async fn next_round(mut self) -> Result<Self, Error> {
+    async fn next_round(mut self) -> Result<Self> {
         let mut next = Self::new();
         while let Some(mut file) = self.parts.take()? {
             // The part has the pointers of its own directories, and any number of pointers to them.
@@ -77,7 +77,7 @@ impl Suspects {
 }
 
 /// Passes the directories of a part to `visit`, each with its parent and its ancestor.
-fn read_directories(file: &mut PartFile, mut visit: impl FnMut([Ino; 3]) -> Result<(), Error>) -> Result<(), Error> {
+fn read_directories(file: &mut PartFile, mut visit: impl FnMut([Ino; 3]) -> Result<()>) -> Result<()> {
     file.read(|item| match item {
         Item::Directory { ino, parent, ancestor } => visit([ino, parent, ancestor]),
         _ => Ok(()),

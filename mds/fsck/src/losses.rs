@@ -19,7 +19,7 @@ use pando_mds_core::trash::retentions_of;
 use pando_metadata_pool::Pages;
 use pando_proto::generation::vintage_of;
 use pando_proto::mds::{DataHome, FileKind, InodeRecord, RemovedNameRecord, Retention, SavedInodeRecord};
-use pando_proto::{Error, Ino, ShardId};
+use pando_proto::{Ino, Result, ShardId};
 
 use crate::contents::{Content, Identity, lost_in_body};
 use crate::records::{get, get_inode, get_owner, get_versions, scan_all};
@@ -60,7 +60,7 @@ pub(crate) async fn search(
     map: &ClusterMap,
     options: Options,
     suspects: BTreeSet<Ino>,
-) -> Result<(Losses, usize), Error> {
+) -> Result<(Losses, usize)> {
     let (remembered, found, undecided, vanished) = Default::default();
     let search = Search { pools, map, options, suspects, remembered, found, undecided, vanished };
     let mut passes = 0;
@@ -82,7 +82,7 @@ fn needs_look(inode: &InodeRecord) -> bool {
 }
 
 /// Looks at each record and at each snapshot once.
-async fn pass(search: &Search<'_>) -> Result<(), Error> {
+async fn pass(search: &Search<'_>) -> Result<()> {
     let (pools, map) = (search.pools, search.map);
     let shards = stream::iter(pools.map.current().used_shards()).map(Ok);
     shards.try_for_each_concurrent(PARALLEL_READS, |shard| search.examine_shard(shard)).await?;
@@ -115,7 +115,7 @@ impl Search<'_> {
     }
 
     /// Examines the saved inodes, the removed names, and the living inodes of a shard.
-    async fn examine_shard(&self, shard: ShardId) -> Result<(), Error> {
+    async fn examine_shard(&self, shard: ShardId) -> Result<()> {
         let mut pages = Pages::new(Key::trash().0, |from| self.pools.records.scan(shard, from, Key::pins().0, 0));
         while let Some(page) = pages.next().await? {
             let records = page.into_iter().filter_map(|(key, value)| Some(Ok((Key::decode(shard, &key)?, value))));
@@ -127,7 +127,7 @@ impl Search<'_> {
     }
 
     /// Examines a record, until it is the same before and after a look that has found a loss.
-    async fn examine(&self, key: Key, mut value: Bytes) -> Result<(), Error> {
+    async fn examine(&self, key: Key, mut value: Bytes) -> Result<()> {
         for look in 0..MAX_LOOKS {
             let losses = self.look_at(&key, &value).await?;
             if losses.is_empty() {
@@ -149,15 +149,13 @@ impl Search<'_> {
     }
 
     /// Returns the losses of a record. The check has reported one that cannot be read.
-    async fn look_at(&self, key: &Key, value: &Bytes) -> Result<Losses, Error> {
+    async fn look_at(&self, key: &Key, value: &Bytes) -> Result<Losses> {
         let (ino, inode) = match key {
             Key::Inode(ino) => (*ino, inode_in(key, value).ok().flatten().filter(needs_look).map(after_clearing)),
             Key::SavedInode(ino) => {
                 let saved = decode_record::<SavedInodeRecord>(value).ok().filter(|saved| !saved.is_doomed);
-                (
-                    *ino,
-                    saved.and_then(|saved| saved.inode).filter(|it| retentions_of(it).any(|it| self.is_in_trash(it))),
-                )
+                let inode = saved.and_then(|saved| saved.inode);
+                (*ino, inode.filter(|it| retentions_of(it).any(|it| self.is_in_trash(it))))
             }
             Key::RemovedName(_, removal) if self.has_lost(removal.ino.shard()) => {
                 let retention = decode_record::<RemovedNameRecord>(value).ok().and_then(|name| name.retention);
@@ -193,7 +191,7 @@ impl Search<'_> {
         ino: Ino,
         inode: &InodeRecord,
         is_in_snapshot: bool,
-    ) -> Result<Vec<Loss>, Error> {
+    ) -> Result<Vec<Loss>> {
         let mut losses = Vec::new();
         if inode.kind() != FileKind::File {
             return Ok(losses);
@@ -236,7 +234,7 @@ impl Search<'_> {
         Ok(losses)
     }
 
-    async fn lost_in_objects(&self, ino: Ino, inode: &InodeRecord, vintage: Option<u32>) -> Result<u64, Error> {
+    async fn lost_in_objects(&self, ino: Ino, inode: &InodeRecord, vintage: Option<u32>) -> Result<u64> {
         if self.options.allows_holes || is_accepted_since(inode, self.map.loss_number()) {
             return Ok(0);
         }

@@ -10,7 +10,7 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use pando_mds_core::check::{Part, inodes_of_record};
 use pando_mds_core::records::Key;
 use pando_proto::generation::original_of_copy;
-use pando_proto::{Error, Ino, Reason, ShardId};
+use pando_proto::{Error, Ino, Reason, Result, ShardId};
 use tempfile::SpooledTempFile;
 
 /// Bytes of a part that stay in memory.
@@ -120,7 +120,7 @@ impl PartFile {
     }
 
     /// Passes the items to `visit`, in the order in which they were added.
-    pub fn read(&mut self, mut visit: impl FnMut(Item) -> Result<(), Error>) -> Result<(), Error> {
+    pub fn read(&mut self, mut visit: impl FnMut(Item) -> Result<()>) -> Result<()> {
         self.file.rewind().map_err(file_error)?;
         let mut file = BufReader::new(self.file.get_mut());
         let mut next = || {
@@ -155,7 +155,7 @@ impl Parts {
     }
 
     /// Adds an item once to each part that needs it.
-    pub fn add(&mut self, item: &Item) -> Result<(), Error> {
+    pub fn add(&mut self, item: &Item) -> Result<()> {
         let [first, second] = item.inodes().map(|ino| self.whole.index_of(ino?, self.bits));
         let bytes = item.encode();
         let mut indexes = first.into_iter().chain(second.filter(|_| second != first));
@@ -163,7 +163,7 @@ impl Parts {
     }
 
     /// Takes one of the parts, after the last item was added. Returns `None` if all are taken.
-    pub fn take(&mut self) -> Result<Option<PartFile>, Error> {
+    pub fn take(&mut self) -> Result<Option<PartFile>> {
         loop {
             match self.files.pop() {
                 Some(mut file) if file.items > self.max_items && file.part.bits() < MAX_BITS => {

@@ -27,7 +27,7 @@ use pando_metadata_pool::Pages;
 use pando_proto::generation::{MAX_VINTAGE, original_of_copy};
 use pando_proto::mds::{DentryRecord, VersionRecord};
 use pando_proto::osd::{ObjectId, StatResponse};
-use pando_proto::{Epoch, Error, Ino, PoolId, SubtreeId};
+use pando_proto::{Epoch, Ino, PoolId, Result, SubtreeId};
 
 use super::{PARALLEL_READS, Pools, Suspicion};
 use crate::records::{get, get_inode, get_owner, get_saved, get_versions};
@@ -65,7 +65,7 @@ impl Unrest {
 }
 
 /// Returns the lasting contradictions, and the number of suspicions whose records changed all the time.
-pub(crate) async fn recheck(pools: &Pools, suspicions: Vec<Suspicion>) -> Result<(Vec<Suspicion>, usize), Error> {
+pub(crate) async fn recheck(pools: &Pools, suspicions: Vec<Suspicion>) -> Result<(Vec<Suspicion>, usize)> {
     let mut damage = Vec::new();
     let mut open = look(pools, suspicions).await?;
     // An event that lasts from one look to the next is there after the first one and before the second one.
@@ -88,12 +88,12 @@ pub(crate) async fn recheck(pools: &Pools, suspicions: Vec<Suspicion>) -> Result
 }
 
 /// Returns the suspicions that are still there.
-async fn look(pools: &Pools, suspicions: Vec<Suspicion>) -> Result<BTreeMap<Suspicion, Versions>, Error> {
+async fn look(pools: &Pools, suspicions: Vec<Suspicion>) -> Result<BTreeMap<Suspicion, Versions>> {
     let looks = stream::iter(suspicions).map(|suspicion| look_at(pools, suspicion)).buffer_unordered(PARALLEL_READS);
     looks.try_filter_map(async |found| Ok(found)).try_collect().await
 }
 
-async fn look_at(pools: &Pools, suspicion: Suspicion) -> Result<Option<(Suspicion, Versions)>, Error> {
+async fn look_at(pools: &Pools, suspicion: Suspicion) -> Result<Option<(Suspicion, Versions)>> {
     let versions = match &suspicion {
         Suspicion::Finding(Finding::Inode(ino, _)) => return inode(pools, *ino).await,
         Suspicion::Finding(Finding::Name(name, _)) => return self::name(pools, name).await,
@@ -112,18 +112,15 @@ async fn look_at(pools: &Pools, suspicion: Suspicion) -> Result<Option<(Suspicio
 }
 
 /// Reads all records about an inode.
-async fn inode(pools: &Pools, ino: Ino) -> Result<Option<(Suspicion, Versions)>, Error> {
+async fn inode(pools: &Pools, ino: Ino) -> Result<Option<(Suspicion, Versions)>> {
     let mut reads = 0;
     loop {
         let before = get(&pools.records, Key::Inode(ino)).await?;
         let mut records = InodeRecords::default();
         let inode = get_owner(&pools.records, ino).await.ok().flatten();
         let moved_body = inode.and_then(|inode| stored_body(ino, &inode)).filter(|key| *key != Key::Body(ino));
-        for key in [Key::Inode(ino), Key::Body(ino), Key::Orphan(ino)]
-            .into_iter()
-            .chain(moved_body)
-            .chain([Key::SavedInode(ino)])
-        {
+        let keys = [Key::Inode(ino), Key::Body(ino), Key::Orphan(ino)];
+        for key in keys.into_iter().chain(moved_body).chain([Key::SavedInode(ino)]) {
             if let Some(value) = get(&pools.records, key.clone()).await? {
                 records.add(&key, &value)?;
             }
@@ -150,7 +147,7 @@ async fn inode(pools: &Pools, ino: Ino) -> Result<Option<(Suspicion, Versions)>,
 }
 
 /// Reads both halves of a name.
-async fn name(pools: &Pools, name: &Name) -> Result<Option<(Suspicion, Versions)>, Error> {
+async fn name(pools: &Pools, name: &Name) -> Result<Option<(Suspicion, Versions)>> {
     let text = Bytes::copy_from_slice(&name.name);
     let dentry = get(&pools.records, Key::Dentry(name.dir, text.clone())).await?;
     let dentry: Option<DentryRecord> = dentry.map(|value| decode_record(&value)).transpose()?;
@@ -165,7 +162,7 @@ async fn name(pools: &Pools, name: &Name) -> Result<Option<(Suspicion, Versions)
 }
 
 /// Follows the parents of a directory. Returns their versions if they lead back to it.
-async fn directory_loop(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Error> {
+async fn directory_loop(pools: &Pools, ino: Ino) -> Result<Option<Versions>> {
     let (mut at, mut versions, mut seen) = (ino, Vec::new(), BTreeSet::new());
     while at != Ino::ROOT && seen.insert(at) {
         let Some(inode) = get_inode(&pools.records, at).await?.filter(|inode| !inode.dead) else { return Ok(None) };
@@ -175,20 +172,19 @@ async fn directory_loop(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Err
     Ok((at != Ino::ROOT).then_some(versions))
 }
 
-async fn leaked_body(pools: &Pools, key: &Key) -> Result<Option<Versions>, Error> {
+async fn leaked_body(pools: &Pools, key: &Key) -> Result<Option<Versions>> {
     let ino = key.file_of_body().unwrap_or(Ino(0));
     let body = get(&pools.records, key.clone()).await?;
     let inode = get_owner(&pools.records, ino).await?;
     let versions = get_versions(&pools.records, ino).await?;
     let mut inodes = inode.iter().chain(versions.iter().filter_map(|(_, version)| version.inode.as_ref()));
     let is_named = inodes.any(|inode| stored_body(ino, inode).as_ref() == Some(key));
-    Ok(body
-        .filter(|_| !is_named)
-        .map(|body| vec![crc32c::crc32c(&body).into(), inode.map_or(0, |inode| inode.version)]))
+    let leaked = body.filter(|_| !is_named);
+    Ok(leaked.map(|body| vec![crc32c::crc32c(&body).into(), inode.map_or(0, |inode| inode.version)]))
 }
 
 /// Looks for a missing body of a clone, or of a version that a snapshot reads. The sweep may have freed the others.
-async fn lost_content(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Error> {
+async fn lost_content(pools: &Pools, ino: Ino) -> Result<Option<Versions>> {
     let saved = get_saved(&pools.records, ino).await?.filter(|saved| !saved.is_doomed).and_then(|saved| saved.inode);
     let present = get_inode(&pools.records, ino).await?.or(saved);
     let mut needed = Vec::from_iter(present.map(|inode| (Key::Inode(ino), inode)));
@@ -210,7 +206,7 @@ async fn lost_content(pools: &Pools, ino: Ino) -> Result<Option<Versions>, Error
 }
 
 /// Returns the pool that has an object or a copy, and its state there.
-pub(crate) async fn find_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<(PoolId, StatResponse)>, Error> {
+pub(crate) async fn find_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<(PoolId, StatResponse)>> {
     // R102: a copy can only be asked for as the last vintage that it covers.
     let original = original_of_copy(ino, index);
     let vintage = original.map(|_| (index as u32 & MAX_VINTAGE).saturating_sub(1));
@@ -224,7 +220,7 @@ pub(crate) async fn find_object(pools: &Pools, ino: Ino, index: u64) -> Result<O
     Ok(None)
 }
 
-async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Versions>, Error> {
+async fn leaked_object(pools: &Pools, ino: Ino, index: u64) -> Result<Option<Versions>> {
     let stat = find_object(pools, ino, index).await?.map(|(_, stat)| stat).unwrap_or_default();
     let original = original_of_copy(ino, index);
     let (ino, index) = original.unwrap_or((ino, index));

@@ -14,7 +14,7 @@ use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::repair_request::Step;
 use pando_proto::mds::subtree_service_client::SubtreeServiceClient;
 use pando_proto::mds::{RepairRequest, RepairResponse};
-use pando_proto::{Epoch, Error, Ino, Reason, SubtreeId};
+use pando_proto::{Epoch, Error, Ino, Reason, Result, SubtreeId};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
@@ -28,7 +28,7 @@ const PARALLEL_STEPS: usize = 32;
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Refuses a repair while records or objects may only seem to be lost.
-pub fn check_repairable(map: &ClusterMap) -> Result<(), Error> {
+pub fn check_repairable(map: &ClusterMap) -> Result<()> {
     let away = placement::used_pgs(map).filter(|(id, _)| map.pg_state(*id) == PgState::Down).count();
     let text = if away > 0 {
         format!(
@@ -49,15 +49,13 @@ pub(crate) async fn plan(
     findings: Vec<Finding>,
     losses: Vec<(Loss, Option<Way>)>,
     loss_number: u64,
-) -> Result<Plan, Error> {
+) -> Result<Plan> {
     let objects = leaked_objects(pools, &findings).await?;
     let map = pools.map.current();
     let root_of = |subtree: &pando_cluster_map::Subtree| {
         let parent_root = map.subtrees.get(&subtree.parent?)?.root;
-        Some((
-            subtree.root,
-            SubtreeRoot { dir: subtree.parent_dir?, name: Bytes::from(subtree.name.clone()), parent_root },
-        ))
+        let root = SubtreeRoot { dir: subtree.parent_dir?, name: Bytes::from(subtree.name.clone()), parent_root };
+        Some((subtree.root, root))
     };
     let damage = Damage {
         findings,
@@ -84,7 +82,7 @@ pub(crate) async fn plan(
     }
 }
 
-async fn leaked_objects(pools: &Pools, findings: &[Finding]) -> Result<BTreeMap<Ino, Vec<FoundObject>>, Error> {
+async fn leaked_objects(pools: &Pools, findings: &[Finding]) -> Result<BTreeMap<Ino, Vec<FoundObject>>> {
     let describe = async |finding: &Finding| {
         let Finding::LeakedObject(ino, index) = *finding else { return Ok::<_, Error>(None) };
         let Some((pool, stat)) = find_object(pools, ino, index).await? else { return Ok(None) };
@@ -119,7 +117,7 @@ pub struct Applied<'p> {
 /// Sends the steps of a plan to the ranks, which first wait for the map of this epoch.
 ///
 /// Errors: a rank does not answer, or a placement group has gone away.
-pub async fn apply<'p>(pools: &Pools, plan: &'p Plan, map_epoch: Epoch) -> Result<Applied<'p>, Error> {
+pub async fn apply<'p>(pools: &Pools, plan: &'p Plan, map_epoch: Epoch) -> Result<Applied<'p>> {
     let ranks = Ranks { pools, map_epoch, channels: RefCell::default(), last_subtree: Cell::new(ROOT_SUBTREE) };
     let mut applied = Applied::default();
     let mut failed = BTreeSet::new();
@@ -156,7 +154,7 @@ struct Ranks<'a> {
 
 impl Ranks<'_> {
     /// Finds the subtree for a step. Returns true if the step has changed records.
-    async fn send(&self, step: &Step) -> Result<bool, Error> {
+    async fn send(&self, step: &Step) -> Result<bool> {
         let deadline = Instant::now() + self.pools.timeout;
         let mut subtree = self.last_subtree.get();
         let mut cause = "no answer".to_owned();
@@ -178,13 +176,11 @@ impl Ranks<'_> {
                 break;
             }
         }
-        Err(Error::new(
-            Reason::Timeout,
-            format!("{subtree} cannot carry out a step of the repair ({cause}): run it again"),
-        ))
+        let message = format!("{subtree} cannot carry out a step of the repair ({cause}): run it again");
+        Err(Error::new(Reason::Timeout, message))
     }
 
-    async fn ask(&self, subtree: SubtreeId, step: &Step) -> Result<RepairResponse, Error> {
+    async fn ask(&self, subtree: SubtreeId, step: &Step) -> Result<RepairResponse> {
         let map = self.pools.map.current();
         // Each subtree finds the owner, so any one replaces a subtree that was merged.
         let subtree = if map.subtrees.contains_key(&subtree) { subtree } else { ROOT_SUBTREE };

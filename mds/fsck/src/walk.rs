@@ -12,7 +12,7 @@ use pando_mds_core::repair::{Loss, Way};
 use pando_proto::mds::{DentryRecord, FileKind, InodeRecord, NameVersionRecord, Origin};
 use pando_proto::mon::Snapshot;
 use pando_proto::snapshots::DIRECTORY;
-use pando_proto::{Error, Ino};
+use pando_proto::{Ino, Result};
 use pando_rpc::ParallelWalk;
 
 use crate::losses::{Losses, Search};
@@ -41,7 +41,7 @@ impl Listing {
 }
 
 /// Returns the losses of a snapshot.
-pub(crate) async fn snapshot(search: &Search<'_>, snapshot: &Snapshot) -> Result<Losses, Error> {
+pub(crate) async fn snapshot(search: &Search<'_>, snapshot: &Snapshot) -> Result<Losses> {
     let top = Ino(snapshot.root);
     let way = Way { base: top, path: Vec::new(), is_in_snapshot: true }.join(DIRECTORY).join(snapshot.name.as_bytes());
     let (mut losses, listing) = visit(search, snapshot.number, top, way).await?;
@@ -52,7 +52,7 @@ pub(crate) async fn snapshot(search: &Search<'_>, snapshot: &Snapshot) -> Result
 }
 
 /// Returns the losses in and below a directory.
-pub(crate) async fn tree(search: &Search<'_>, top: Listing) -> Result<Losses, Error> {
+pub(crate) async fn tree(search: &Search<'_>, top: Listing) -> Result<Losses> {
     let mut losses = Vec::new();
     let mut walk = ParallelWalk::new(PARALLEL_READS, vec![top], |listing| list(search, listing));
     while let Some((found, below)) = walk.next().await.transpose()? {
@@ -63,7 +63,7 @@ pub(crate) async fn tree(search: &Search<'_>, top: Listing) -> Result<Losses, Er
 }
 
 /// Examines the entries of a directory. Returns their losses, and the directories among them.
-async fn list(search: &Search<'_>, listing: Listing) -> Result<(Losses, Vec<Listing>), Error> {
+async fn list(search: &Search<'_>, listing: Listing) -> Result<(Losses, Vec<Listing>)> {
     let names = names_in(search.pools, &listing).await?;
     let mut losses = Vec::new();
     if listing.after.is_empty() && (names.len() as u64) < listing.entries {
@@ -79,7 +79,7 @@ async fn list(search: &Search<'_>, listing: Listing) -> Result<(Losses, Vec<List
     Ok((losses, below))
 }
 
-async fn visit(search: &Search<'_>, snapshot: u32, ino: Ino, way: Way) -> Result<(Losses, Option<Listing>), Error> {
+async fn visit(search: &Search<'_>, snapshot: u32, ino: Ino, way: Way) -> Result<(Losses, Option<Listing>)> {
     let Some((record, inode)) = inode_at(search.pools, snapshot, ino).await? else {
         return Ok((vec![(Loss::Inode(ino), Some(way))], None));
     };
@@ -94,7 +94,7 @@ async fn visit(search: &Search<'_>, snapshot: u32, ino: Ino, way: Way) -> Result
 }
 
 /// Returns the record that a snapshot reads for an inode. One that cannot be decoded counts as lost.
-async fn inode_at(pools: &Pools, snapshot: u32, ino: Ino) -> Result<Option<(Key, InodeRecord)>, Error> {
+async fn inode_at(pools: &Pools, snapshot: u32, ino: Ino) -> Result<Option<(Key, InodeRecord)>> {
     let is_read = |key: Key, value: &Bytes| {
         let inode = inode_in(&key, value).ok()?.filter(|inode| inode.stamp < snapshot)?;
         Some((key, after_clearing(inode)))
@@ -108,7 +108,7 @@ async fn inode_at(pools: &Pools, snapshot: u32, ino: Ino) -> Result<Option<(Key,
 }
 
 /// Returns the names of a listing with their inodes. A name becomes a version at one moment, so versions come last.
-async fn names_in(pools: &Pools, listing: &Listing) -> Result<BTreeMap<Bytes, Ino>, Error> {
+async fn names_in(pools: &Pools, listing: &Listing) -> Result<BTreeMap<Bytes, Ino>> {
     let Listing { snapshot, dir, after, .. } = listing;
     let mut names = BTreeMap::new();
     for range in [Key::dentries_after(*dir, after), Key::name_versions(*dir, after, None)] {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use pando_proto::ids::MIGRATION_SUBTREE;
 use pando_proto::osd::{CommitOutcome, CommitRequest, Record};
-use pando_proto::{Epoch, Error, Reason, ShardId};
+use pando_proto::{Epoch, Error, Reason, Result, ShardId};
 
 use crate::RecordStore;
 
@@ -34,7 +34,7 @@ pub(crate) struct ShardCopy<'a> {
 
 impl ShardCopy<'_> {
     /// Makes the records and fences of the destination equal to those of the source.
-    pub async fn run(mut self) -> Result<(), Error> {
+    pub async fn run(mut self) -> Result<()> {
         self.destination.raise_fence(self.shard, MIGRATION_SUBTREE, self.epoch).await?;
         for _ in 0..MAX_ATTEMPTS {
             let fences = self.fences(self.source).await?;
@@ -50,7 +50,7 @@ impl ShardCopy<'_> {
     }
 
     /// Returns the fences of all subtrees.
-    async fn fences(&self, store: &RecordStore) -> Result<Records, Error> {
+    async fn fences(&self, store: &RecordStore) -> Result<Records> {
         let mut fences: Records = match store {
             RecordStore::Database(database) => database.fences(self.shard).await?.into_iter().collect(),
             RecordStore::Osds(_) => store.scan_all(self.shard, FENCES_START, FENCES_END).await?.into_iter().collect(),
@@ -60,7 +60,7 @@ impl ShardCopy<'_> {
     }
 
     /// Copies a range. Both stores decide where the next page starts, so this is no stream of [`Pages`](crate::Pages).
-    async fn copy_range(&mut self, start: Bytes, end: Bytes) -> Result<(), Error> {
+    async fn copy_range(&mut self, start: Bytes, end: Bytes) -> Result<()> {
         let mut start = Some(start);
         while let Some(from) = start {
             let (wanted, next) = self.source.scan(self.shard, from.clone(), end.clone(), 0).await?;
@@ -76,7 +76,7 @@ impl ShardCopy<'_> {
         Ok(())
     }
 
-    async fn commit_difference(&mut self, wanted: &Records, mut present: Records) -> Result<(), Error> {
+    async fn commit_difference(&mut self, wanted: &Records, mut present: Records) -> Result<()> {
         if *wanted == present {
             return Ok(());
         }

@@ -9,7 +9,7 @@ use pando_mon_client::{MapWatch, MonClient};
 use pando_osd_client::RecordClient;
 use pando_proto::ids::MIGRATION_SUBTREE;
 use pando_proto::mon::{GetStatusResponse, StoreReport, Stores};
-use pando_proto::{Epoch, Error, Reason, ShardId};
+use pando_proto::{Epoch, Error, Reason, Result, ShardId};
 use pando_rpc::{Net, Shutdown};
 use tokio::time::{Instant, sleep};
 
@@ -56,13 +56,11 @@ impl Migration {
     /// Connects to the cluster.
     ///
     /// Errors: no mon answers; another migration runs.
-    pub async fn new(net: Arc<dyn Net>, mons: MonClient) -> Result<Self, Error> {
+    pub async fn new(net: Arc<dyn Net>, mons: MonClient) -> Result<Self> {
         let status = mons.admin().status().await?;
         if status.stores.is_some_and(|stores| stores.migration != 0) && status.ranks_up > 0 {
-            return Err(Error::new(
-                Reason::InUse,
-                "another migration runs; if its command has died, try again in 10 s",
-            ));
+            let message = "another migration runs; if its command has died, try again in 10 s";
+            return Err(Error::new(Reason::InUse, message));
         }
         let shutdown = Shutdown::default();
         let map = mons.watch(mons.get_map(Epoch(status.map_epoch)).await?, shutdown.clone());
@@ -75,7 +73,7 @@ impl Migration {
         self.map.current().stores.clone()
     }
 
-    async fn set(&self, stores: &mut Stores) -> Result<(), Error> {
+    async fn set(&self, stores: &mut Stores) -> Result<()> {
         let epoch = self.mons.admin().set_stores(stores).await?;
         self.map.wait_for(epoch, STEP_TIMEOUT).await.map(drop)
     }
@@ -84,7 +82,7 @@ impl Migration {
     /// `progress` gets the number of records of each copied page.
     ///
     /// Errors: the caller should [`cancel`](Self::cancel) the migration.
-    pub async fn move_records(&self, url: Option<&str>, progress: &dyn Fn(usize)) -> Result<(), Error> {
+    pub async fn move_records(&self, url: Option<&str>, progress: &dyn Fn(usize)) -> Result<()> {
         let mut stores = self.stores();
         if stores.metadata_in_database == url.is_some() {
             return Ok(());
@@ -120,25 +118,21 @@ impl Migration {
     /// old address has to prove that the new one leads to the same database, and not to an outdated copy.
     ///
     /// Errors: the address is unchanged.
-    pub async fn change_address(&self, url: &str, is_same_database: bool) -> Result<(), Error> {
+    pub async fn change_address(&self, url: &str, is_same_database: bool) -> Result<()> {
         let (mut stores, map) = (self.stores(), self.map.current());
         let new = connect_database(url, &map).await?;
         if !is_same_database {
             let unproven = |error: Error| {
-                Error::new(
-                    Reason::Storage,
-                    format!("{}; if only its address has changed, add --same-database", error.message),
-                )
+                let message = format!("{}; if only its address has changed, add --same-database", error.message);
+                Error::new(Reason::Storage, message)
             };
             let old = connect_database(&stores.database, &map).await.map_err(unproven)?;
             // No copy has a fence with this new version.
             self.set(&mut stores).await?;
             old.raise_fence(ShardId(0), MIGRATION_SUBTREE, Epoch(stores.version)).await?;
             if new.raise_fence(ShardId(0), MIGRATION_SUBTREE, Epoch(0)).await?.fence_epoch != stores.version {
-                return Err(Error::new(
-                    Reason::InUse,
-                    "this is another database: migrate to `osds` first, and then to it",
-                ));
+                let message = "this is another database: migrate to `osds` first, and then to it";
+                return Err(Error::new(Reason::InUse, message));
             }
         }
         let old_url = std::mem::replace(&mut stores.database, url.to_owned());
@@ -158,7 +152,7 @@ impl Migration {
         destination: &RecordStore,
         epoch: Epoch,
         progress: &dyn Fn(usize),
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         // From here on no rank acknowledges a commit, so that the map names all shards with acknowledged records.
         let map_epoch = self.wait_for_reports(epoch.0, false, |status| status.database_reports).await?;
         let shards = self.map.wait_for(map_epoch, STEP_TIMEOUT).await?.used_shards();
@@ -174,7 +168,7 @@ impl Migration {
     /// Lets all OSDs check a bucket, and then makes the change with which they begin to copy a pool there.
     ///
     /// Errors: the caller should [`cancel`](Self::cancel) the migration.
-    pub async fn use_bucket(&self, url: &str, change: impl FnOnce(&mut Stores)) -> Result<(), Error> {
+    pub async fn use_bucket(&self, url: &str, change: impl FnOnce(&mut Stores)) -> Result<()> {
         let mut stores = Stores { bucket: url.to_owned(), ..self.stores() };
         self.set(&mut stores).await?;
         self.wait_for_reports(stores.version, true, |status| status.bucket_reports).await?;
@@ -183,7 +177,7 @@ impl Migration {
     }
 
     /// Ends this migration if it has not finished, and forgets stores that no pool uses.
-    pub async fn cancel(&self) -> Result<(), Error> {
+    pub async fn cancel(&self) -> Result<()> {
         let current = self.mons.admin().status().await?.stores.unwrap_or_default();
         let mut stores = without_migration(current.clone());
         if !stores.metadata_in_bucket && !stores.data_in_bucket {
@@ -202,15 +196,13 @@ impl Migration {
         version: u64,
         must_be_usable: bool,
         reports_of: fn(GetStatusResponse) -> Vec<StoreReport>,
-    ) -> Result<Epoch, Error> {
+    ) -> Result<Epoch> {
         let began = Instant::now();
         loop {
             let reports = reports_of(self.mons.admin().status().await?);
             if reports.is_empty() && must_be_usable {
-                return Err(Error::new(
-                    Reason::Storage,
-                    "no daemon is up that could check the new store: see `pando status`",
-                ));
+                let message = "no daemon is up that could check the new store: see `pando status`";
+                return Err(Error::new(Reason::Storage, message));
             }
             let is_late = |report: &&StoreReport| report.version < version || must_be_usable && !report.is_usable;
             let Some(StoreReport { daemon, problem, is_usable, .. }) = reports.iter().find(is_late) else {

@@ -1,7 +1,7 @@
 //! The pages of a range of records, one after the other.
 
 use bytes::Bytes;
-use pando_proto::{Error, Reason};
+use pando_proto::{Error, Reason, Result};
 
 type Records = Vec<(Bytes, Bytes)>;
 
@@ -15,7 +15,7 @@ pub struct Pages<S> {
 impl<S, F> Pages<S>
 where
     S: FnMut(Bytes) -> F,
-    F: Future<Output = Result<(Records, Option<Bytes>), Error>>,
+    F: Future<Output = Result<(Records, Option<Bytes>)>>,
 {
     /// Begins at a key. `scan` reads the page from a key on, and returns it with the start of the next one.
     pub fn new(start: Bytes, scan: S) -> Self {
@@ -28,7 +28,7 @@ where
     }
 
     /// Returns the next page, which may be empty. After a failure, the next call reads the same page again.
-    pub async fn next(&mut self) -> Result<Option<Records>, Error> {
+    pub async fn next(&mut self) -> Result<Option<Records>> {
         let Some(start) = self.start.clone() else { return Ok(None) };
         let (page, next) = (self.scan)(start.clone()).await?;
         // The caller must neither read for ever, nor take a part of the range for all of it.
@@ -40,7 +40,7 @@ where
     }
 
     /// Returns the records of all further pages.
-    pub async fn collect(mut self) -> Result<Records, Error> {
+    pub async fn collect(mut self) -> Result<Records> {
         let mut records = Vec::new();
         while let Some(page) = self.next().await? {
             records.extend(page);

@@ -12,7 +12,7 @@ use pando_mon_client::{Awaited, MapWatch, MonClient, Waits};
 use pando_osd_client::RecordClient;
 use pando_proto::mon::{StoreReport, Stores};
 use pando_proto::osd::{CommitRequest, CommitResponse, RaiseFenceResponse};
-use pando_proto::{Epoch, Error, ShardId, SubtreeId};
+use pando_proto::{Epoch, Error, Result, ShardId, SubtreeId};
 use pando_rpc::Lease;
 use pando_sql_records::{Database, Page, RankProcess};
 use tokio::sync::watch;
@@ -54,7 +54,7 @@ impl MetadataPool {
     /// Checks the database before a rank registers. A rank of a working cluster starts also during an outage.
     ///
     /// Errors: the rank cannot use the database; the message has the cure.
-    pub async fn check(map: &ClusterMap) -> Result<(), Error> {
+    pub async fn check(map: &ClusterMap) -> Result<()> {
         if !map.stores.metadata_in_database {
             return Ok(());
         }
@@ -142,29 +142,24 @@ impl MetadataPool {
     }
 
     /// Commits a batch. Returns only when the outcome is definite (R7).
-    pub async fn commit(self, request: CommitRequest) -> Result<CommitResponse, Error> {
+    pub async fn commit(self, request: CommitRequest) -> Result<CommitResponse> {
         let shard = ShardId(request.shard as u16);
         self.run(shard, Some((SubtreeId(request.subtree), request.epoch)), async |store| store.commit(&request).await)
             .await
     }
 
     /// Raises a subtree's fence in a shard.
-    pub async fn raise_fence(
-        self,
-        shard: ShardId,
-        subtree: SubtreeId,
-        epoch: Epoch,
-    ) -> Result<RaiseFenceResponse, Error> {
+    pub async fn raise_fence(self, shard: ShardId, subtree: SubtreeId, epoch: Epoch) -> Result<RaiseFenceResponse> {
         self.run(shard, Some((subtree, epoch.0)), async |store| store.raise_fence(shard, subtree, epoch).await).await
     }
 
     /// Returns the values of `keys`, in the same order.
-    pub async fn get(self, shard: ShardId, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>, Error> {
+    pub async fn get(self, shard: ShardId, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>> {
         self.run(shard, None, async |store| store.get(shard, keys.clone()).await).await
     }
 
     /// Returns records from `start` to before `end`.
-    pub async fn scan(self, shard: ShardId, start: Bytes, end: Bytes, limit: u32) -> Result<Page, Error> {
+    pub async fn scan(self, shard: ShardId, start: Bytes, end: Bytes, limit: u32) -> Result<Page> {
         self.run(shard, None, async |store| store.scan(shard, start.clone(), end.clone(), limit).await).await
     }
 

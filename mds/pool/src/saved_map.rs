@@ -6,7 +6,7 @@ use pando_cluster_map::{ClusterMap, MapRecords, SavedMap};
 use pando_mon_client::{MapWatch, MonClient};
 use pando_proto::ids::{SAVED_MAP_SHARD, SAVED_MAP_SUBTREE};
 use pando_proto::osd::{CommitRequest, Record};
-use pando_proto::{Epoch, Error};
+use pando_proto::{Epoch, Error, Result};
 use pando_sql_records::{Database, RankProcess};
 use tokio::sync::watch;
 
@@ -26,7 +26,7 @@ pub(crate) struct Clearance {
 
 /// Checks that the map of the mons continues the saved one. The saved map is read first, because other ranks may save
 /// newer maps at any time.
-async fn check(database: &Database, mons: &MonClient) -> Result<(), Error> {
+async fn check(database: &Database, mons: &MonClient) -> Result<()> {
     let Some(saved) = SavedMap::decode(&database.get(SAVED_MAP_SHARD, &SavedMap::KEYS).await?)? else { return Ok(()) };
     mons.get_map(Epoch(0)).await?.check_follows(&saved, "the database")
 }
@@ -77,7 +77,7 @@ pub(crate) async fn keep(
 
 /// Saves a map in a database that has no current records. An older map from an earlier use would lock the ranks out,
 /// once the history has forgotten its era.
-pub(crate) async fn replace(database: &RecordStore, map: &ClusterMap) -> Result<(), Error> {
+pub(crate) async fn replace(database: &RecordStore, map: &ClusterMap) -> Result<()> {
     database.commit(&request(map, SavedMap::default().update(map).records)).await.map(drop)
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_osd_client::RecordClient;
 use pando_proto::osd::{CommitRequest, CommitResponse, RaiseFenceResponse};
-use pando_proto::{Epoch, Error, ShardId, SubtreeId};
+use pando_proto::{Epoch, Result, ShardId, SubtreeId};
 use pando_sql_records::{Database, Owner, Page};
 
 use crate::Pages;
@@ -31,7 +31,7 @@ pub(crate) fn owner_of(map: &ClusterMap) -> Owner {
 /// Connects to a database on behalf of a cluster.
 ///
 /// Errors: the cluster cannot use the database; the message has the cure.
-pub async fn connect_database(url: &str, map: &ClusterMap) -> Result<RecordStore, Error> {
+pub async fn connect_database(url: &str, map: &ClusterMap) -> Result<RecordStore> {
     let database = open_database(url, map);
     database.connected().await?;
     Ok(RecordStore::Database(database))
@@ -39,7 +39,7 @@ pub async fn connect_database(url: &str, map: &ClusterMap) -> Result<RecordStore
 
 impl RecordStore {
     /// Commits a batch.
-    pub async fn commit(&self, request: &CommitRequest) -> Result<CommitResponse, Error> {
+    pub async fn commit(&self, request: &CommitRequest) -> Result<CommitResponse> {
         match self {
             Self::Osds(osds) => osds.commit(request).await,
             Self::Database(database) => database.commit(request).await,
@@ -47,12 +47,7 @@ impl RecordStore {
     }
 
     /// Raises a subtree's fence in a shard.
-    pub async fn raise_fence(
-        &self,
-        shard: ShardId,
-        subtree: SubtreeId,
-        epoch: Epoch,
-    ) -> Result<RaiseFenceResponse, Error> {
+    pub async fn raise_fence(&self, shard: ShardId, subtree: SubtreeId, epoch: Epoch) -> Result<RaiseFenceResponse> {
         match self {
             Self::Osds(osds) => osds.raise_fence(shard, subtree, epoch).await,
             Self::Database(database) => database.raise_fence(shard, subtree, epoch).await,
@@ -60,7 +55,7 @@ impl RecordStore {
     }
 
     /// Returns the values of `keys`, in the same order.
-    pub async fn get(&self, shard: ShardId, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>, Error> {
+    pub async fn get(&self, shard: ShardId, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>> {
         match self {
             Self::Osds(osds) => osds.get(shard, keys).await,
             Self::Database(database) => database.get(shard, &keys).await,
@@ -68,7 +63,7 @@ impl RecordStore {
     }
 
     /// Returns records from `start` to before `end`. Only OSDs include the records of fences.
-    pub async fn scan(&self, shard: ShardId, start: Bytes, end: Bytes, limit: u32) -> Result<Page, Error> {
+    pub async fn scan(&self, shard: ShardId, start: Bytes, end: Bytes, limit: u32) -> Result<Page> {
         match self {
             Self::Osds(osds) => osds.scan(shard, start, end, limit).await,
             Self::Database(database) => database.scan(shard, &start, &end, limit).await,
@@ -76,12 +71,12 @@ impl RecordStore {
     }
 
     /// Returns all records from `start` to before `end`.
-    pub async fn scan_all(&self, shard: ShardId, start: Bytes, end: Bytes) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    pub async fn scan_all(&self, shard: ShardId, start: Bytes, end: Bytes) -> Result<Vec<(Bytes, Bytes)>> {
         Pages::new(start, |from| self.scan(shard, from, end.clone(), 0)).collect().await
     }
 
     /// Returns one page of a range, in which the values of bodies may end after their length.
-    pub async fn scan_heads(&self, shard: ShardId, start: Bytes, end: Bytes) -> Result<Page, Error> {
+    pub async fn scan_heads(&self, shard: ShardId, start: Bytes, end: Bytes) -> Result<Page> {
         match self {
             Self::Osds(osds) => osds.scan_heads(shard, start, end).await,
             Self::Database(database) => database.scan_heads(shard, &start, &end).await,

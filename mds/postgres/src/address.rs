@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use pando_proto::{Error, Reason};
+use pando_proto::{Error, Reason, Result};
 use pando_rpc::resolver::{connect_to_any, resolve};
 use tokio_postgres::Config;
 use tokio_postgres::config::{Host, SslMode as Encryption};
@@ -31,7 +31,7 @@ pub(crate) struct Address {
 impl Address {
     /// Replaces the name of the host by one of its addresses that accepts connections. The library would look the name
     /// up for each connection, and wait for a silent address.
-    pub async fn resolve(&mut self, limit: Duration) -> Result<(), Error> {
+    pub async fn resolve(&mut self, limit: Duration) -> Result<()> {
         let ([Host::Tcp(host)], [port]) = (self.config.get_hosts(), self.config.get_ports()) else { return Ok(()) };
         if host.parse::<IpAddr>().is_ok() || !self.config.get_hostaddrs().is_empty() {
             return Ok(());
@@ -45,7 +45,7 @@ impl Address {
 }
 
 /// Returns the servers of a URL. Passwords and certificates are read now, so that new ones need no restart.
-pub(crate) fn all_of(url: &Url) -> Result<Vec<Address>, Error> {
+pub(crate) fn all_of(url: &Url) -> Result<Vec<Address>> {
     let all = &url.config;
     let tls = crate::tls::connector(url)?;
     let address = |(index, host): (usize, &Host)| {

@@ -58,6 +58,10 @@ impl Verifier {
         Self { check, trusted, roots, algorithms }
     }
 
+    fn decoded_issuers(&self) -> impl Iterator<Item = Certificate> {
+        self.trusted.iter().filter_map(|issuer| decode(issuer).ok())
+    }
+
     fn check_issuer(&self, own: &CertificateDer<'_>, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         if self.trusted.iter().any(|trusted| trusted == own) {
             return check_validity(decode(own)?.tbs_certificate(), now);
@@ -71,33 +75,22 @@ impl Verifier {
             let is_authority = issuer.version() == Version::V1
                 || matches!(issuer.get_extension::<BasicConstraints>(), Ok(Some((_, constraints))) if constraints.ca);
             let key = issuer.subject_public_key_info().subject_public_key.raw_bytes();
+            let mut ways = self.algorithms.all.iter();
             is_authority
                 && issuer.subject() == old.tbs_certificate().issuer()
                 && matches!(issuer.get_extension::<NameConstraints>(), Ok(None))
-                && self
-                    .algorithms
-                    .all
-                    .iter()
-                    .any(|way| way.verify_signature(key, &signed, old.signature().raw_bytes()).is_ok())
+                && ways.any(|way| way.verify_signature(key, &signed, old.signature().raw_bytes()).is_ok())
         };
-        if !self
-            .trusted
-            .iter()
-            .filter_map(|issuer| decode(issuer).ok())
-            .any(|issuer| has_signed(issuer.tbs_certificate()))
-        {
+        if !self.decoded_issuers().any(|issuer| has_signed(issuer.tbs_certificate())) {
             return Err(CertificateError::UnknownIssuer.into());
         }
         check_validity(old.tbs_certificate(), now)
     }
 
     /// Returns true if an issuer may certify only some names. rustls applies such a limit only to alternative names.
-    fn has_limited_issuer(&self, own: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<bool, Error> {
-        let mut sent = vec![decode(own)?];
-        for issuer in chain {
-            sent.push(decode(issuer)?);
-        }
-        let trusted: Vec<Certificate> = self.trusted.iter().filter_map(|issuer| decode(issuer).ok()).collect();
+    fn has_limited_issuer<'c>(&self, own: &CertificateDer<'c>, chain: &[CertificateDer<'c>]) -> Result<bool, Error> {
+        let sent = [own].into_iter().chain(chain).map(|sent| decode(sent)).collect::<Result<Vec<_>, _>>()?;
+        let trusted: Vec<Certificate> = self.decoded_issuers().collect();
         Ok(sent.iter().chain(&trusted).map(|issuer| issuer.tbs_certificate()).any(|issuer| {
             sent.iter().any(|issued| issued.tbs_certificate().issuer() == issuer.subject())
                 && !matches!(issuer.get_extension::<NameConstraints>(), Ok(None))

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use pando_proto::{Error, Reason};
+use pando_proto::{Error, Reason, Result};
 use tokio::sync::watch;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, SimpleQueryMessage};
@@ -25,7 +25,7 @@ const TUNING: &str = "set client_min_messages = warning; set jit = off; set plan
 pub(crate) type Failure = watch::Sender<Option<Error>>;
 
 /// Opens the first connection to a server. The address gets the encryption that the server accepts.
-pub(crate) async fn open_first(address: &mut Address, failure: &Failure) -> Result<(Client, SystemTime), Error> {
+pub(crate) async fn open_first(address: &mut Address, failure: &Failure) -> Result<(Client, SystemTime)> {
     let client = match (within(address.connect_timeout, connect(address, failure)).await?, address.fallback) {
         (Err(first), Some(fallback)) if concerns_encryption(&first) => {
             address.config.ssl_mode(fallback);
@@ -55,7 +55,7 @@ pub(crate) async fn open_first(address: &mut Address, failure: &Failure) -> Resu
 }
 
 /// Opens a further connection. Returns it with the start of the server's process.
-pub(crate) async fn open(address: &Address, failure: &Failure) -> Result<(Client, SystemTime), Error> {
+pub(crate) async fn open(address: &Address, failure: &Failure) -> Result<(Client, SystemTime)> {
     prepare_session(within(address.connect_timeout, connect(address, failure)).await?.map_err(explain)?).await
 }
 
@@ -83,7 +83,7 @@ async fn share_processes(first: &Client, second: &Client) -> Result<bool, tokio_
     Ok(!matches!(&processes[..], [a, a2, b, b2, a3, b3] if a != b && [a, a, b, b] == [a2, a3, b2, b3]))
 }
 
-async fn prepare_session(client: Client) -> Result<(Client, SystemTime), Error> {
+async fn prepare_session(client: Client) -> Result<(Client, SystemTime)> {
     let started = in_time(async {
         client.batch_execute(SETTINGS).await?;
         if client.batch_execute(TUNING).await.is_err() {
@@ -128,12 +128,12 @@ async fn connect(address: &Address, failure: &Failure) -> Result<Client, tokio_p
     Ok(client)
 }
 
-async fn within<T>(limit: Duration, call: impl Future<Output = T>) -> Result<T, Error> {
+async fn within<T>(limit: Duration, call: impl Future<Output = T>) -> Result<T> {
     let silent = |_| Error::new(Reason::Unavailable, "the server does not answer: check it and the network");
     tokio::time::timeout(limit, call).await.map_err(silent)
 }
 
 /// Runs a statement that never waits for a lock or a standby.
-pub(crate) async fn in_time<T>(call: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T, Error> {
+pub(crate) async fn in_time<T>(call: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T> {
     within(ANSWER_TIMEOUT, call).await?.map_err(explain)
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use pando_osd_core::{Admission, Fence};
 use pando_proto::mon::StoreReport;
 use pando_proto::osd::{CommitOutcome, CommitRequest, CommitResponse, RaiseFenceResponse};
-use pando_proto::{Epoch, Error, Reason, ShardId, SubtreeId};
+use pando_proto::{Epoch, Error, Reason, Result, ShardId, SubtreeId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::Severity;
@@ -86,7 +86,7 @@ impl Database {
     /// Waits for the outcome of the first attempt to connect.
     ///
     /// Errors: the problem with its cure. The error is retryable unless an administrator has to change the setup.
-    pub async fn connected(&self) -> Result<(), Error> {
+    pub async fn connected(&self) -> Result<()> {
         let mut changes = self.changes.clone();
         let has_outcome = |state: &State| state.connections.is_some() || state.failure.is_some();
         if tokio::time::timeout(CONNECT_TIMEOUT, changes.wait_for(has_outcome)).await.is_err() {
@@ -115,7 +115,7 @@ impl Database {
     /// Checks that the database has no loss of commits on record (R174).
     ///
     /// Errors: the loss with its cure; those of [`get`](Self::get).
-    pub async fn check_recorded_loss(&self) -> Result<(), Error> {
+    pub async fn check_recorded_loss(&self) -> Result<()> {
         let cause = self.read(|all| async move { promotion::recorded_loss(&all.reader().client).await }).await?;
         cause.map_or(Ok(()), |cause| Err(loss_error(&cause)))
     }
@@ -124,7 +124,7 @@ impl Database {
     /// `running` has the ranks that are up. Waits for connections.
     ///
     /// Errors: the loss with its cure. The rank has to stop.
-    pub async fn check_promotion(&self, own: RankProcess, running: &[RankProcess]) -> Result<(), Error> {
+    pub async fn check_promotion(&self, own: RankProcess, running: &[RankProcess]) -> Result<()> {
         let mut changes = self.changes.clone();
         let own_loss = async move { changes.wait_for(|state| state.has_lost_writes).await.is_ok() };
         let check = |all: Arc<Connections>| async move {
@@ -147,7 +147,7 @@ impl Database {
     /// Forgets all promotions so far, because a migration has replaced all records.
     ///
     /// Errors: the database refuses the change.
-    pub async fn forget_promotions(&self) -> Result<(), Error> {
+    pub async fn forget_promotions(&self) -> Result<()> {
         let reset = |all: Arc<Connections>| async move { promotion::reset(&all.writer(ShardId(0)).client).await };
         self.until_definite(false, reset).await
     }
@@ -155,7 +155,7 @@ impl Database {
     /// Commits a batch, and repeats it until it is done or fenced.
     ///
     /// Errors: nothing was written.
-    pub async fn commit(&self, request: &CommitRequest) -> Result<CommitResponse, Error> {
+    pub async fn commit(&self, request: &CommitRequest) -> Result<CommitResponse> {
         let batch = &Batch::new(request)?;
         let answer = |outcome: CommitOutcome, fence_epoch| {
             Ok(CommitResponse { outcome: outcome.into(), fence_epoch, ..CommitResponse::default() })
@@ -181,12 +181,7 @@ impl Database {
     }
 
     /// Raises a subtree's fence in a shard, and repeats that until there is an answer.
-    pub async fn raise_fence(
-        &self,
-        shard: ShardId,
-        subtree: SubtreeId,
-        epoch: Epoch,
-    ) -> Result<RaiseFenceResponse, Error> {
+    pub async fn raise_fence(&self, shard: ShardId, subtree: SubtreeId, epoch: Epoch) -> Result<RaiseFenceResponse> {
         let fence = self.raise(shard, subtree, Writer::new(shard, subtree.0, epoch.0)?).await?;
         Ok(RaiseFenceResponse {
             fence_epoch: fence.epoch,
@@ -196,7 +191,7 @@ impl Database {
         })
     }
 
-    async fn raise(&self, shard: ShardId, subtree: SubtreeId, writer: Writer) -> Result<Fence, Error> {
+    async fn raise(&self, shard: ShardId, subtree: SubtreeId, writer: Writer) -> Result<Fence> {
         let fence = self.until_definite(true, |all| async move { all.writer(shard).raise_fence(writer).await }).await?;
         self.acknowledged.add(shard, subtree, fence);
         Ok(fence)
@@ -205,52 +200,41 @@ impl Database {
     /// Returns the values of `keys`, in the same order.
     ///
     /// Errors: `Timeout` after 30 s without an answer; `Corrupt`; `TooLarge`.
-    pub async fn get(&self, shard: ShardId, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
+    pub async fn get(&self, shard: ShardId, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
         statements::to_values(&self.read(|all| async move { all.reader().get(shard, keys).await }).await?, keys)
     }
 
     /// Returns records from `start` to before `end`, without fences. An empty `end` and the limit 0 mean no bound.
-    pub async fn scan(&self, shard: ShardId, start: &[u8], end: &[u8], limit: u32) -> Result<Page, Error> {
+    pub async fn scan(&self, shard: ShardId, start: &[u8], end: &[u8], limit: u32) -> Result<Page> {
         let limit = if limit == 0 { MAX_PAGE_RECORDS } else { limit.min(MAX_PAGE_RECORDS) };
         self.scan_with(shard, start, end, limit, false).await
     }
 
     /// Does the same as [`scan`](Self::scan), but the values of bodies end after their length. Their checksums cannot be
     /// verified.
-    pub async fn scan_heads(&self, shard: ShardId, start: &[u8], end: &[u8]) -> Result<Page, Error> {
+    pub async fn scan_heads(&self, shard: ShardId, start: &[u8], end: &[u8]) -> Result<Page> {
         self.scan_with(shard, start, end, MAX_PAGE_RECORDS, true).await
     }
 
-    async fn scan_with(
-        &self,
-        shard: ShardId,
-        start: &[u8],
-        end: &[u8],
-        limit: u32,
-        cuts_bodies: bool,
-    ) -> Result<Page, Error> {
+    async fn scan_with(&self, shard: ShardId, start: &[u8], end: &[u8], limit: u32, cuts_bodies: bool) -> Result<Page> {
         let scan =
             |all: Arc<Connections>| async move { all.reader().scan(shard, start, end, limit, cuts_bodies).await };
         statements::to_page(&self.read(scan).await?, limit, cuts_bodies)
     }
 
     /// Returns all fences of a shard, as the records that an OSD has for them.
-    pub async fn fences(&self, shard: ShardId) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    pub async fn fences(&self, shard: ShardId) -> Result<Vec<(Bytes, Bytes)>> {
         self.read(|all| async move { all.reader().fences(shard).await }).await
     }
 
-    async fn read<T, F>(&self, call: impl Fn(Arc<Connections>) -> F) -> Result<T, Error>
+    async fn read<T, F>(&self, call: impl Fn(Arc<Connections>) -> F) -> Result<T>
     where
         F: Future<Output = Result<T, tokio_postgres::Error>>,
     {
         tokio::time::timeout(READ_TIMEOUT, self.until_definite(true, call)).await.map_err(|_| self.silence())?
     }
 
-    async fn until_definite<T, F>(
-        &self,
-        waits_for_space: bool,
-        call: impl Fn(Arc<Connections>) -> F,
-    ) -> Result<T, Error>
+    async fn until_definite<T, F>(&self, waits_for_space: bool, call: impl Fn(Arc<Connections>) -> F) -> Result<T>
     where
         F: Future<Output = Result<T, tokio_postgres::Error>>,
     {
@@ -320,7 +304,7 @@ async fn use_server(
     owner: &mut Owner,
     acknowledged: &Acknowledged,
     state: &watch::Sender<State>,
-) -> Result<(), Error> {
+) -> Result<()> {
     let server = Server::find(url).await?;
     let mut failure = server.failure.subscribe();
     let serving = async {

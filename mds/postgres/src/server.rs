@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use pando_proto::ids::hex_id;
 use pando_proto::mon::StoreReport;
-use pando_proto::{Error, Reason, ShardId};
+use pando_proto::{Error, Reason, Result, ShardId};
 use tokio::sync::watch;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
@@ -82,7 +82,7 @@ impl Drop for Server {
 
 impl Server {
     /// Connects to the first server of a URL that passes the checks.
-    pub async fn find(url: &str) -> Result<Self, Error> {
+    pub async fn find(url: &str) -> Result<Self> {
         let (mut reason, mut messages) = (Reason::Storage, Vec::new());
         let url = Url::parse(url)?;
         for address in address::all_of(&url)? {
@@ -99,7 +99,7 @@ impl Server {
         Err(Error::new(reason, messages.join("; ")))
     }
 
-    async fn connect(mut address: Address, url: &Url) -> Result<Self, Error> {
+    async fn connect(mut address: Address, url: &Url) -> Result<Self> {
         address.resolve(LOOKUP_TIMEOUT).await?;
         let failure = watch::Sender::default();
         let (monitor, started) = open_first(&mut address, &failure).await?;
@@ -116,7 +116,7 @@ impl Server {
     }
 
     /// Checks the settings of the server, which can change at any time, and returns the state of its standbys.
-    pub async fn state(&self) -> Result<StoreReport, Error> {
+    pub async fn state(&self) -> Result<StoreReport> {
         let (is_read_only, has_fsync, names, clients, has_waiters): (bool, bool, String, Vec<String>, bool) =
             in_time(async {
                 let row = self.monitor.query_one(STATE, &[]).await?;
@@ -153,16 +153,14 @@ impl Server {
     }
 
     /// Checks the tables, and opens the connections for the records. Waits while a synchronous standby is down.
-    pub async fn open_connections(&self, owner: Owner) -> Result<Connections, Error> {
+    pub async fn open_connections(&self, owner: Owner) -> Result<Connections> {
         let mut all = Vec::new();
         let mut timeline = 0;
         while all.len() < self.record_connections {
             let (client, started) = open(&self.address, &self.failure).await?;
             if started != self.started {
-                return Err(Error::new(
-                    Reason::Unavailable,
-                    "the address leads to several servers: name each in the URL",
-                ));
+                let message = "the address leads to several servers: name each in the URL";
+                return Err(Error::new(Reason::Unavailable, message));
             }
             if all.is_empty() {
                 claim_tables(&client, owner).await?;
@@ -180,7 +178,7 @@ impl Server {
 ///
 /// The check is a write. Its commit waits until the standby has all earlier commits, so that no read shows a record that a
 /// failover can lose (I2).
-async fn claim_tables(client: &Client, owner: Owner) -> Result<(), Error> {
+async fn claim_tables(client: &Client, owner: Owner) -> Result<()> {
     let own = hex_id(&owner.cluster_id);
     if !owner.has_records {
         // One statement holds the lock, so that a client which stops here blocks nobody.
@@ -191,10 +189,8 @@ async fn claim_tables(client: &Client, owner: Owner) -> Result<(), Error> {
         );
         client.batch_execute(&create).await.map_err(explain)?;
     }
-    let row = client
-        .query_one("update pando_cluster set format = format returning id, format", &[])
-        .await
-        .map_err(explain)?;
+    let statement = "update pando_cluster set format = format returning id, format";
+    let row = client.query_one(statement, &[]).await.map_err(explain)?;
     let (id, format): (String, i32) = (row.try_get(0).map_err(explain)?, row.try_get(1).map_err(explain)?);
     if id != own {
         let message = format!("the tables belong to cluster {id}, and this is cluster {own}: use another database");

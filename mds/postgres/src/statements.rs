@@ -9,7 +9,7 @@ use bytes::Bytes;
 use pando_osd_core::{Fence, keys};
 use pando_proto::ids::{MIGRATION_SUBTREE, SHARDS};
 use pando_proto::osd::CommitRequest;
-use pando_proto::{Error, Reason, ShardId, SubtreeId};
+use pando_proto::{Error, Reason, Result, ShardId, SubtreeId};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Row, Statement};
 
@@ -95,18 +95,18 @@ fn invalid(message: impl Into<String>) -> Error {
     Error::new(Reason::InvalidRequest, message)
 }
 
-fn bigint(number: u64) -> Result<i64, Error> {
+fn bigint(number: u64) -> Result<i64> {
     number.try_into().map_err(|_| invalid(format!("{number} is too large for a subtree, an epoch or a batch")))
 }
 
 impl Writer {
-    pub fn new(shard: ShardId, subtree: u64, epoch: u64) -> Result<Self, Error> {
+    pub fn new(shard: ShardId, subtree: u64, epoch: u64) -> Result<Self> {
         Ok(Self { shard: shard.0.into(), subtree: bigint(subtree)?, epoch: bigint(epoch)? })
     }
 }
 
 impl Batch {
-    pub fn new(request: &CommitRequest) -> Result<Self, Error> {
+    pub fn new(request: &CommitRequest) -> Result<Self> {
         if request.shard >= SHARDS || [request.subtree, request.epoch, request.batch].contains(&0) {
             return Err(invalid("a commit names a valid shard, and its subtree, epoch and batch count from 1"));
         }
@@ -130,7 +130,7 @@ impl Batch {
         Ok(batch)
     }
 
-    fn add_fence(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), Error> {
+    fn add_fence(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
         let is_migration = self.writer.subtree.cast_unsigned() == MIGRATION_SUBTREE.0;
         let found = keys::parse_fence(key).zip(Fence::decode(value)).filter(|_| is_migration);
         let (subtree, fence) = found.ok_or_else(|| invalid("only a migration writes records of fences (R2)"))?;
@@ -234,7 +234,7 @@ fn checksum(stored_key: &[u8], value: &[u8]) -> [u8; CHECKSUM_BYTES] {
 }
 
 /// Returns the key and the value of a stored record, if the checksum matches.
-fn verify(key: &Bytes, stored: &Bytes) -> Result<(Bytes, Bytes), Error> {
+fn verify(key: &Bytes, stored: &Bytes) -> Result<(Bytes, Bytes)> {
     match stored.split_first_chunk() {
         Some((sum, value)) if *sum == checksum(key, value) => Ok((without_shard(key), stored.slice_ref(value))),
         _ => Err(Error::new(
@@ -245,7 +245,7 @@ fn verify(key: &Bytes, stored: &Bytes) -> Result<(Bytes, Bytes), Error> {
 }
 
 /// Returns the verified values in the order of `keys`.
-pub(crate) fn to_values(records: &StoredRecords, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Error> {
+pub(crate) fn to_values(records: &StoredRecords, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
     let too_large = || Error::new(Reason::TooLarge, "the values do not fit into one answer: ask for fewer keys");
     let verified = records.iter().map(|(key, value)| verify(key, value.as_ref().ok_or_else(too_large)?));
     let found: HashMap<Bytes, Bytes> = verified.collect::<Result<_, _>>()?;
@@ -253,7 +253,7 @@ pub(crate) fn to_values(records: &StoredRecords, keys: &[Bytes]) -> Result<Vec<O
 }
 
 /// Returns the verified records of a scan. With `cuts_bodies`, bodies are not verified.
-pub(crate) fn to_page(records: &StoredRecords, limit: u32, cuts_bodies: bool) -> Result<Page, Error> {
+pub(crate) fn to_page(records: &StoredRecords, limit: u32, cuts_bodies: bool) -> Result<Page> {
     let verify = |key: &Bytes, stored: &Bytes| match stored.get(CHECKSUM_BYTES..) {
         Some(head) if cuts_bodies && key.get(SHARD_BYTES) == Some(&keys::BODY) => {
             Ok((without_shard(key), stored.slice_ref(head)))

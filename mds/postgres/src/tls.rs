@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once};
 
-use pando_proto::{Error, Reason};
+use pando_proto::{Error, Reason, Result};
 use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
@@ -18,7 +18,7 @@ use crate::url::{SslMode, Url, in_home};
 static MISSING_CERTIFICATE: Once = Once::new();
 
 /// Reads the certificates and keys of a URL.
-pub(crate) fn connector(url: &Url) -> Result<MakeRustlsConnect, Error> {
+pub(crate) fn connector(url: &Url) -> Result<MakeRustlsConnect> {
     #[allow(deprecated, reason = "aws-lc, which has post-quantum algorithms, adds minutes to a build")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let (check, trusted) = match url.ssl_mode {
@@ -52,7 +52,7 @@ fn unusable(parameter: &str, file: &Path, cause: impl std::fmt::Display) -> Erro
     Error::new(Reason::Storage, message)
 }
 
-fn read_certificates(parameter: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+fn read_certificates(parameter: &str, file: &Path) -> Result<Vec<CertificateDer<'static>>> {
     match CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
         Ok(certificates) if certificates.is_empty() => Err(unusable(parameter, file, "it has no certificate")),
         outcome => outcome.map_err(|error| unusable(parameter, file, error)),
@@ -64,7 +64,7 @@ fn default_file(name: &str) -> Option<PathBuf> {
     in_home(".postgresql").map(|dir| dir.join(name)).filter(|file| file.exists())
 }
 
-fn trusted_certificates(url: &Url) -> Result<Vec<CertificateDer<'static>>, Error> {
+fn trusted_certificates(url: &Url) -> Result<Vec<CertificateDer<'static>>> {
     if let Some(list) = default_file("root.crl") {
         let message = format!("Pando cannot check the revocations in {}: remove that file", list.display());
         return Err(Error::new(Reason::Storage, message));
@@ -89,7 +89,7 @@ fn trusted_certificates(url: &Url) -> Result<Vec<CertificateDer<'static>>, Error
 }
 
 /// Reads the certificate of this client. A default file that is unusable counts as missing.
-fn own_certificate(url: &Url, provider: &CryptoProvider) -> Result<Option<CertifiedKey>, Error> {
+fn own_certificate(url: &Url, provider: &CryptoProvider) -> Result<Option<CertifiedKey>> {
     let read = |file: PathBuf| {
         let chain = read_certificates("sslcert", &file)?;
         let key_file = url.file("sslkey").or_else(|| in_home(".postgresql/postgresql.key")).unwrap_or(file);

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use pando_proto::{Error, Reason};
+use pando_proto::{Error, Reason, Result};
 use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
 
@@ -122,7 +122,7 @@ struct Values(BTreeMap<&'static str, (&'static str, String)>);
 /// Checks a URL without a connection, and without the variables and files of this machine.
 ///
 /// Errors: `InvalidRequest`, if no rank could use the URL.
-pub fn check_url(url: &str) -> Result<(), Error> {
+pub fn check_url(url: &str) -> Result<()> {
     Url::parse_with(url, |_| None).map(drop)
 }
 
@@ -132,11 +132,11 @@ fn invalid(message: String) -> Error {
 
 impl Url {
     /// Reads a URL and the variables of this process.
-    pub fn parse(url: &str) -> Result<Self, Error> {
+    pub fn parse(url: &str) -> Result<Self> {
         Self::parse_with(url, |name| std::env::var(name).ok())
     }
 
-    fn parse_with(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self, Error> {
+    fn parse_with(url: &str, variable: impl Fn(&str) -> Option<String>) -> Result<Self> {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
         let (base, query) = url.split_once('?').unwrap_or((url, ""));
         let mut values = Values::default();
@@ -220,7 +220,7 @@ impl Values {
     }
 
     /// Adds `name=value` from a URL.
-    fn insert(&mut self, pair: &str) -> Result<Support, Error> {
+    fn insert(&mut self, pair: &str) -> Result<Support> {
         let decode = |text| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
         let (name, value) = match (decode(name), decode(value)) {
@@ -245,7 +245,7 @@ impl Values {
     }
 
     /// Returns a warning for each value that has no effect.
-    fn check_unsupported(&self) -> Result<Vec<String>, Error> {
+    fn check_unsupported(&self) -> Result<Vec<String>> {
         let mut warnings = Vec::new();
         for (name, _, support) in PARAMETERS {
             let Some((given, value)) = self.0.get(name) else { continue };
@@ -272,7 +272,7 @@ impl Values {
     }
 
     /// Reads a parameter that has one of a few words.
-    fn choose<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>, Error> {
+    fn choose<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>> {
         let Some(value) = self.get(name) else { return Ok(None) };
         match choices.iter().find(|(word, _)| word.eq_ignore_ascii_case(value)) {
             Some((_, choice)) => Ok(Some(*choice)),
@@ -283,7 +283,7 @@ impl Values {
         }
     }
 
-    fn ssl_mode(&self) -> Result<SslMode, Error> {
+    fn ssl_mode(&self) -> Result<SslMode> {
         let modes = [
             ("disable", SslMode::Disable),
             ("allow", SslMode::Allow),
@@ -305,7 +305,7 @@ impl Values {
         }
     }
 
-    fn connect_timeout(&self) -> Result<Duration, Error> {
+    fn connect_timeout(&self) -> Result<Duration> {
         match self.get("connect_timeout").map(|seconds| seconds.trim().parse::<i32>()) {
             // libpq waits for ever with 0. A rank tries again for ever instead, also with the other servers.
             None | Some(Ok(..=0)) => Ok(DEFAULT_CONNECT_TIMEOUT),
@@ -314,7 +314,7 @@ impl Values {
         }
     }
 
-    fn connections(&self) -> Result<usize, Error> {
+    fn connections(&self) -> Result<usize> {
         match self.get("pando_connections").map(str::parse) {
             None => Ok(DEFAULT_CONNECTIONS),
             Some(Ok(count @ MIN_CONNECTIONS..=MAX_CONNECTIONS)) => Ok(count),

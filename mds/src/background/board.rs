@@ -17,7 +17,8 @@ const MAX_ERROR_CHARS: usize = 256;
 const IDLE_FAILURE_TIME: Duration = Duration::from_secs(900);
 
 /// The kinds of background jobs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "snake_case")]
 pub(crate) enum Job {
     TrashSweep,
     SnapshotSweep,
@@ -27,22 +28,6 @@ pub(crate) enum Job {
     Expiry,
     Counting,
     Relief,
-}
-
-impl Job {
-    /// Returns the name in `pando status` and in the metrics.
-    fn name(self) -> &'static str {
-        match self {
-            Self::TrashSweep => "trash_sweep",
-            Self::SnapshotSweep => "snapshot_sweep",
-            Self::Schedules => "schedules",
-            Self::Index => "index",
-            Self::CloneEnds => "clone_ends",
-            Self::Expiry => "expiry",
-            Self::Counting => "counting",
-            Self::Relief => "relief",
-        }
-    }
 }
 
 #[derive(Debug, Default)]
@@ -67,7 +52,7 @@ impl JobBoard {
 
     /// Adds a job of a subtree. The job leaves the board when the last clone of its status is dropped.
     pub fn add(&self, job: Job, subtree: SubtreeId) -> JobStatus {
-        let report = JobReport { name: job.name().to_owned(), subtree: subtree.0, ..JobReport::default() };
+        let report = JobReport { name: job.to_string(), subtree: subtree.0, ..JobReport::default() };
         let entry = Arc::new(Mutex::new(Entry { report, ..Entry::default() }));
         self.entries.lock().push(Arc::downgrade(&entry));
         JobStatus { clock: Arc::clone(&self.clock), entry }

@@ -37,10 +37,8 @@ pub(crate) fn check_progress(map: &ClusterMap, full_pgs: &FullPgs) -> Result<(),
     }
     // I9: an index frees no space.
     if !full_pgs.is_empty() {
-        return Err(Error::new(
-            Reason::NoSpace,
-            "the cluster is full, so the index of a snapshot waits: free some space",
-        ));
+        let message = "the cluster is full, so the index of a snapshot waits: free some space";
+        return Err(Error::new(Reason::NoSpace, message));
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use pando_mon_client::MapWatch;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{BorrowRequest, CloneTreeRequest, InodeRecord, ListSnapshotsResponse, SnapshotInfo};
 use pando_proto::osd::ObjectToken;
-use pando_proto::{ClientId, Epoch, Error, Ino, SubtreeId};
+use pando_proto::{ClientId, Epoch, Ino, Result, SubtreeId};
 
 use super::changer::info_of;
 use super::holdings;
@@ -45,10 +45,7 @@ pub(crate) struct Reader {
 
 impl Reader {
     /// Runs a reader of the core with the rights of the request. Each run gets the newest map.
-    pub async fn run<T>(
-        &self,
-        mut read: impl FnMut(&mut ReadContext<'_>) -> Result<Option<T>, Error>,
-    ) -> Result<T, Error> {
+    pub async fn run<T>(&self, mut read: impl FnMut(&mut ReadContext<'_>) -> Result<Option<T>>) -> Result<T> {
         let identity = self.permit.as_deref().map(|permit| permit as &dyn Identity);
         let run = |excerpt: &mut Excerpt| {
             let map = self.maps.current();
@@ -59,22 +56,18 @@ impl Reader {
     }
 
     /// Answers an operation below `.snapshots`.
-    pub async fn answer(&self, mut read: PathRead) -> Result<Reply, Error> {
+    pub async fn answer(&self, mut read: PathRead) -> Result<Reply> {
         self.run(|context| read.run(context)).await
     }
 
     /// Finds the directory of a `ListTree`.
-    pub async fn begin_listing(&self, mut read: PathRead) -> Result<TreeListing, Error> {
+    pub async fn begin_listing(&self, mut read: PathRead) -> Result<TreeListing> {
         let limits = self.permit.as_ref().map(|permit| permit.limits(true));
         self.run(|context| read.begin_listing(context, limits.as_ref())).await
     }
 
     /// Returns the source of a clone in the subtree `own`, and the number of its snapshot.
-    pub async fn source_of(
-        &self,
-        request: &CloneTreeRequest,
-        own: SubtreeId,
-    ) -> Result<(Arc<InodeRecord>, u32), Error> {
+    pub async fn source_of(&self, request: &CloneTreeRequest, own: SubtreeId) -> Result<(Arc<InodeRecord>, u32)> {
         let read = SourceRead::new(request, own)?;
         // R14: another rank may have made the snapshot a moment ago.
         if self.maps.current().last_cut() < read.snapshot {
@@ -85,7 +78,7 @@ impl Reader {
     }
 
     /// Returns a content that was lent to a session, and the epoch of that time (R109).
-    pub async fn lent_to(&self, client: ClientId, request: &BorrowRequest) -> Result<(Arc<InodeRecord>, Epoch), Error> {
+    pub async fn lent_to(&self, client: ClientId, request: &BorrowRequest) -> Result<(Arc<InodeRecord>, Epoch)> {
         self.run(|context| read_lent(context.excerpt, context.map, client, request)).await
     }
 

@@ -14,7 +14,7 @@ use pando_proto::mon::{
 };
 use pando_proto::rights::Squash;
 use pando_proto::{
-    ClientId, Epoch, Errno, Error, Ino, MAX_MESSAGE_BYTES, OsdId, PgId, Rank, Reason, ShardId, SubtreeId,
+    ClientId, Epoch, Errno, Error, Ino, MAX_MESSAGE_BYTES, OsdId, PgId, Rank, Reason, Result, ShardId, SubtreeId,
 };
 use pando_rpc::Net;
 use parking_lot::Mutex;
@@ -72,7 +72,7 @@ impl MonClient {
     /// Creates a client for these mons (`host:port`). It connects at the first call.
     ///
     /// Errors: no address, or an invalid one.
-    pub fn new(net: Arc<dyn Net>, mons: Vec<String>) -> Result<Self, Error> {
+    pub fn new(net: Arc<dyn Net>, mons: Vec<String>) -> Result<Self> {
         let targets = Targets::new(net, mons)?;
         let links = OsdLinks::default();
         Ok(Self(Arc::new(Inner {
@@ -92,7 +92,7 @@ impl MonClient {
     /// Creates a client for these mons and those of a map. Mons of another cluster refuse it (R47).
     ///
     /// Errors: as [`new`](Self::new).
-    pub fn of_cluster(net: Arc<dyn Net>, mons: Vec<String>, map: &ClusterMap) -> Result<Self, Error> {
+    pub fn of_cluster(net: Arc<dyn Net>, mons: Vec<String>, map: &ClusterMap) -> Result<Self> {
         let client = Self::new(net, mons)?;
         client.targets().bind(&map.cluster_id);
         client.targets().learn(map.mons.values().map(|mon| mon.address.as_str()));
@@ -116,7 +116,7 @@ impl MonClient {
     pub(crate) fn call<'a, T: Send + 'static, F>(
         &'a self,
         attempt: impl FnMut(MonChannel) -> F + Send + 'a,
-    ) -> impl Future<Output = Result<T, Error>> + Send + 'a
+    ) -> impl Future<Output = Result<T>> + Send + 'a
     where
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send + 'a,
     {
@@ -144,7 +144,7 @@ impl MonClient {
     }
 
     /// Reports that the primary `osd` has copied a placement group to the bucket (R53). Idempotent.
-    pub async fn confirm_upload(&self, pg: PgId, config: u64, osd: OsdId) -> Result<Epoch, Error> {
+    pub async fn confirm_upload(&self, pg: PgId, config: u64, osd: OsdId) -> Result<Epoch> {
         let request = mon::ConfirmMemberRequest { pool: pg.pool.0, index: pg.index, config, osd_id: osd.0 };
         Ok(Epoch(self.call(attempt!(confirm_upload, request)).await?.map_epoch))
     }
@@ -183,14 +183,14 @@ impl MonClient {
     }
 
     /// Registers the process of an OSD. Idempotent for one `boot_id`.
-    pub async fn register_osd(&self, mut request: RegisterOsdRequest) -> Result<RegisterOsdResponse, Error> {
+    pub async fn register_osd(&self, mut request: RegisterOsdRequest) -> Result<RegisterOsdResponse> {
         self.note_daemon();
         request.version = Some(crate::version());
         self.call(attempt!(register_osd, request)).await
     }
 
     /// Registers the process of a rank. Waits until no other process can hold the rank's lease.
-    pub async fn register_rank(&self, mut request: RegisterRankRequest) -> Result<RegisterRankResponse, Error> {
+    pub async fn register_rank(&self, mut request: RegisterRankRequest) -> Result<RegisterRankResponse> {
         self.note_daemon();
         request.version = Some(crate::version());
         let call = attempt!(register_rank, request);
@@ -222,7 +222,7 @@ impl MonClient {
     /// Registers a client session. Returns its id (R9), and a map that contains the session.
     ///
     /// Errors: `INVALID_REQUEST` for a description like `mds.N`, which is reserved for ranks.
-    pub async fn register_client(&self, description: &str) -> Result<(ClientId, Arc<ClusterMap>), Error> {
+    pub async fn register_client(&self, description: &str) -> Result<(ClientId, Arc<ClusterMap>)> {
         self.register_session(RegisterClientRequest { description: description.to_owned(), ..new_session() }).await
     }
 
@@ -245,7 +245,7 @@ impl MonClient {
         description: &str,
         mounted_path: &[u8],
         wants_reduced_map: bool,
-    ) -> Result<(ClientId, Arc<ClusterMap>), Error> {
+    ) -> Result<(ClientId, Arc<ClusterMap>)> {
         let fresh = new_session();
         let request = RegisterClientRequest {
             nonce: earlier.unwrap_or(fresh.nonce),
@@ -276,7 +276,7 @@ impl MonClient {
     /// Removes the mark `without_handles` from a session in the map (R19). Returns the epoch of the change.
     ///
     /// Errors: `STALE_SESSION` if the session has ended.
-    pub async fn announce_handles(&self, client: ClientId, session: &Session) -> Result<Epoch, Error> {
+    pub async fn announce_handles(&self, client: ClientId, session: &Session) -> Result<Epoch> {
         let (nonce, description) = match self.0.registration.lock().clone().filter(|_| session.nonce.is_empty()) {
             Some(own) => (own.nonce, own.description),
             None => (session.nonce.clone().into(), session.description.clone()),
@@ -294,16 +294,12 @@ impl MonClient {
     /// Registers the session of a rank's process, which reads and writes objects like a client.
     ///
     /// Errors: `STALE_EPOCH` if the rank has a newer process.
-    pub async fn register_rank_session(
-        &self,
-        rank: Rank,
-        incarnation: u64,
-    ) -> Result<(ClientId, Arc<ClusterMap>), Error> {
+    pub async fn register_rank_session(&self, rank: Rank, incarnation: u64) -> Result<(ClientId, Arc<ClusterMap>)> {
         let of_rank = Some(mon::RankProcess { rank: rank.0, incarnation });
         self.register_session(RegisterClientRequest { description: rank.to_string(), of_rank, ..new_session() }).await
     }
 
-    async fn register_session(&self, request: RegisterClientRequest) -> Result<(ClientId, Arc<ClusterMap>), Error> {
+    async fn register_session(&self, request: RegisterClientRequest) -> Result<(ClientId, Arc<ClusterMap>)> {
         let response = self.call(attempt!(register_client, request)).await?;
         let map = ClusterMap::from_proto_field(response.map.as_ref())?;
         // R56: mons of this release would have let the request wait.
@@ -321,18 +317,18 @@ impl MonClient {
 
     /// Ends a session. `evict` is true if a server ends the session of a silent client. Returns an epoch in which the
     /// session has ended.
-    pub async fn end_session(&self, client: ClientId, evict: bool) -> Result<Epoch, Error> {
+    pub async fn end_session(&self, client: ClientId, evict: bool) -> Result<Epoch> {
         self.end_sessions(mon::EndSessionRequest { client_id: client.0, evict, other_client_ids: Vec::new() }).await
     }
 
     /// Ends the sessions of silent clients. Returns an epoch in which they have ended.
-    pub async fn evict_sessions(&self, clients: &[ClientId]) -> Result<Epoch, Error> {
+    pub async fn evict_sessions(&self, clients: &[ClientId]) -> Result<Epoch> {
         let Some((first, others)) = clients.split_first() else { return Ok(Epoch(0)) };
         let other_client_ids = others.iter().map(|client| client.0).collect();
         self.end_sessions(mon::EndSessionRequest { client_id: first.0, evict: true, other_client_ids }).await
     }
 
-    async fn end_sessions(&self, request: mon::EndSessionRequest) -> Result<Epoch, Error> {
+    async fn end_sessions(&self, request: mon::EndSessionRequest) -> Result<Epoch> {
         Ok(Epoch(self.call(attempt!(end_session, request)).await?.map_epoch))
     }
 
@@ -346,7 +342,7 @@ impl MonClient {
         rank: Rank,
         incarnation: u64,
         count: u64,
-    ) -> Result<(Ino, u64, Epoch), Error> {
+    ) -> Result<(Ino, u64, Epoch)> {
         let request =
             mon::AllocateInosRequest { shard: u32::from(shard.0), rank: rank.0, incarnation, count, nonce: nonce() };
         let response = self.call(attempt!(allocate_inos, request)).await?;
@@ -362,7 +358,7 @@ impl MonClient {
     /// Reports that a joining OSD holds everything that the primary holds (R26).
     ///
     /// Errors: `STALE_EPOCH` if the placement group has another configuration.
-    pub async fn confirm_member(&self, pg: PgId, config: u64, osd: OsdId) -> Result<Epoch, Error> {
+    pub async fn confirm_member(&self, pg: PgId, config: u64, osd: OsdId) -> Result<Epoch> {
         let request = mon::ConfirmMemberRequest { pool: pg.pool.0, index: pg.index, config, osd_id: osd.0 };
         Ok(Epoch(self.call(attempt!(confirm_member, request)).await?.map_epoch))
     }
@@ -371,14 +367,14 @@ impl MonClient {
     /// again (R26).
     ///
     /// Errors: `STALE_EPOCH` if the placement group has another configuration.
-    pub async fn demote_member(&self, pg: PgId, config: u64, osd: OsdId) -> Result<Epoch, Error> {
+    pub async fn demote_member(&self, pg: PgId, config: u64, osd: OsdId) -> Result<Epoch> {
         self.hand_over(pg, config, osd, NO_SUCCESSOR).await
     }
 
     /// Makes another member the primary of a placement group. The present one must have stopped answering reads (R66).
     ///
     /// Errors: `STALE_EPOCH` if the configuration has changed.
-    pub async fn hand_over(&self, pg: PgId, config: u64, from: OsdId, to: OsdId) -> Result<Epoch, Error> {
+    pub async fn hand_over(&self, pg: PgId, config: u64, from: OsdId, to: OsdId) -> Result<Epoch> {
         let request =
             mon::DemoteMemberRequest { pool: pg.pool.0, index: pg.index, config, osd_id: from.0, next_primary: to.0 };
         Ok(Epoch(self.call(attempt!(demote_member, request)).await?.map_epoch))
@@ -388,23 +384,23 @@ impl MonClient {
     /// the session is fenced or has ended.
     ///
     /// Errors: `STALE_EPOCH` if the subtree of the caller has another epoch.
-    pub async fn fence_session(&self, client: ClientId, subtree: SubtreeId, epoch: Epoch) -> Result<Epoch, Error> {
+    pub async fn fence_session(&self, client: ClientId, subtree: SubtreeId, epoch: Epoch) -> Result<Epoch> {
         let request = mon::FenceSessionRequest { client_id: client.0, subtree: subtree.0, subtree_epoch: epoch.0 };
         Ok(Epoch(self.call(attempt!(fence_session, request)).await?.map_epoch))
     }
 
     /// Returns the map after a linearizable read. The map has at least the epoch `min_epoch`.
-    pub async fn get_map(&self, min_epoch: Epoch) -> Result<Arc<ClusterMap>, Error> {
+    pub async fn get_map(&self, min_epoch: Epoch) -> Result<Arc<ClusterMap>> {
         self.read_map(mon::GetMapRequest { min_epoch: min_epoch.0, reduced_for: 0 }).await
     }
 
     /// Returns true if a session has ended, by a linearizable read.
-    pub async fn session_has_ended(&self, client: ClientId) -> Result<bool, Error> {
+    pub async fn session_has_ended(&self, client: ClientId) -> Result<bool> {
         let map = self.read_map(mon::GetMapRequest { min_epoch: 0, reduced_for: client.0 }).await?;
         Ok(map.session_has_ended(client))
     }
 
-    async fn read_map(&self, request: mon::GetMapRequest) -> Result<Arc<ClusterMap>, Error> {
+    async fn read_map(&self, request: mon::GetMapRequest) -> Result<Arc<ClusterMap>> {
         let response = self.call(attempt!(get_map, request)).await?;
         let map = ClusterMap::from_proto_field(response.map.as_ref())?;
         Ok(Arc::new(map))
@@ -412,18 +408,13 @@ impl MonClient {
 
     /// Returns a lease to the mon when a daemon stops. The daemon must have called
     /// [`Lease::give_up`](pando_rpc::Lease::give_up) before.
-    pub async fn release_lease(&self, daemon: Daemon, incarnation: u64) -> Result<(), Error> {
+    pub async fn release_lease(&self, daemon: Daemon, incarnation: u64) -> Result<()> {
         self.release_lease_after(None, daemon, incarnation).await
     }
 
     /// Returns a lease like [`release_lease`](Self::release_lease). `pando status` shows the failure that has ended the
     /// daemon.
-    pub async fn release_lease_after(
-        &self,
-        failure: Option<&Error>,
-        daemon: Daemon,
-        incarnation: u64,
-    ) -> Result<(), Error> {
+    pub async fn release_lease_after(&self, failure: Option<&Error>, daemon: Daemon, incarnation: u64) -> Result<()> {
         let holder = match daemon {
             Daemon::Osd(osd) => mon::release_lease_request::Daemon::OsdId(osd.0),
             Daemon::Rank(rank) => mon::release_lease_request::Daemon::Rank(rank.0),

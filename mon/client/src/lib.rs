@@ -59,21 +59,12 @@ pub fn version_on(net: &dyn pando_rpc::Net) -> pando_proto::mon::Version {
 }
 
 /// A daemon that holds a lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub enum Daemon {
     /// An object storage daemon.
     Osd(pando_proto::OsdId),
     /// A metadata server.
     Rank(pando_proto::Rank),
-}
-
-impl std::fmt::Display for Daemon {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Osd(osd) => osd.fmt(f),
-            Self::Rank(rank) => rank.fmt(f),
-        }
-    }
 }
 
 /// gRPC metadata in which a mon that does not lead names the address of the leader.

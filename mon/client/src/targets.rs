@@ -352,10 +352,8 @@ fn restore_type<T: 'static>(answer: Result<AnyResponse, Error>) -> Result<T, Err
 /// that the mon does not know may only be newer than the mon.
 async fn is_mon(channel: MonChannel, deadline: Instant) -> bool {
     let mut service = ClusterServiceClient::new(channel);
-    let asked = tokio::time::timeout_at(
-        deadline.min(Instant::now() + ATTEMPT_TIMEOUT),
-        service.get_map(GetMapRequest::default()),
-    );
+    let end = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
+    let asked = tokio::time::timeout_at(end, service.get_map(GetMapRequest::default()));
     !matches!(asked.await, Ok(Err(status)) if status.code() == Code::Unimplemented)
 }
 

@@ -1,7 +1,5 @@
 //! The kinds of disks: an OSD holds metadata, data, or both (R143).
 
-use std::fmt;
-
 use pando_proto::ids::METADATA_POOL;
 use pando_proto::mon::Holds;
 use pando_proto::{PgId, PoolId};
@@ -9,7 +7,8 @@ use pando_proto::{PgId, PoolId};
 use crate::map::{ClusterMap, Osd};
 
 /// The demand of a placement group on the disks of its members.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum PoolKind {
     /// The disks store records.
     Metadata,
@@ -22,16 +21,6 @@ pub enum PoolKind {
 impl PoolKind {
     /// The kinds that take space on disks.
     pub const ON_DISKS: [Self; 2] = [Self::Metadata, Self::Data];
-}
-
-impl fmt::Display for PoolKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Metadata => "metadata",
-            Self::Data => "data",
-            Self::External => "external",
-        })
-    }
 }
 
 impl Osd {

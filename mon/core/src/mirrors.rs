@@ -39,7 +39,8 @@ impl EndId {
 }
 
 /// The source and the target of a mirror.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{:08x}{:08x}", source.0, target.0)]
 pub struct MirrorId {
     /// The directory that is read.
     pub source: EndId,
@@ -55,16 +56,12 @@ impl MirrorId {
     }
 }
 
-impl fmt::Display for MirrorId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:08x}{:08x}", self.source.0, self.target.0)
-    }
-}
-
 /// The meaning of a snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
 pub enum MarkKind {
     /// The snapshot has a state of the source. Both ends use the same name.
+    #[strum(serialize = "mirror")]
     State,
     /// The state with this time is not complete.
     Unfinished,
@@ -76,19 +73,6 @@ pub enum MarkKind {
     Promoting,
     /// The target was promoted with the state of this time.
     Promoted,
-}
-
-impl MarkKind {
-    fn word(self) -> &'static str {
-        match self {
-            Self::State => "mirror",
-            Self::Unfinished => "unfinished",
-            Self::Partial => "partial",
-            Self::Stopped => "stopped",
-            Self::Promoting => "promoting",
-            Self::Promoted => "promoted",
-        }
-    }
 }
 
 /// The name of a snapshot of a mirror: `KIND-ID-TIME`, and after a loss of disks `-LOSSES.LOSSES`.
@@ -107,11 +91,8 @@ pub struct Mark {
 impl Mark {
     /// Reads the name of a snapshot. Returns `None` for the names of other snapshots.
     pub fn parse(name: &str) -> Option<Self> {
-        use MarkKind::{Partial, Promoted, Promoting, State, Stopped, Unfinished};
         let mut parts = name.split('-');
-        let word = parts.next()?;
-        let kind =
-            [State, Unfinished, Partial, Stopped, Promoting, Promoted].into_iter().find(|kind| kind.word() == word)?;
+        let kind = parts.next()?.parse().ok()?;
         let id = u64::from_str_radix(parts.next()?, 16).ok()?;
         let id = MirrorId { source: EndId((id >> 32) as u32), target: EndId(id as u32) };
         let millis = parts.next()?.parse().ok()?;
@@ -135,7 +116,7 @@ impl Mark {
 
 impl fmt::Display for Mark {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{}", self.kind.word(), self.id, self.millis)?;
+        write!(f, "{}-{}-{}", self.kind, self.id, self.millis)?;
         match self.losses {
             [0, 0] => Ok(()),
             [at_source, at_target] => write!(f, "-{at_source}.{at_target}"),

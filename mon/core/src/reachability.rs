@@ -30,7 +30,7 @@ const REPLACEMENT_DELAY: Duration = Duration::from_secs(3);
 const MAX_REPLACEMENTS: usize = 32;
 
 /// Sender of a report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
 pub enum Reporter {
     /// An OSD, which shares placement groups with the unreachable one.
     Osd(OsdId),
@@ -38,16 +38,6 @@ pub enum Reporter {
     Rank(Rank),
     /// A client, which reads and writes objects on the unreachable OSD.
     Client(ClientId),
-}
-
-impl std::fmt::Display for Reporter {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Osd(osd) => osd.fmt(f),
-            Self::Rank(rank) => rank.fmt(f),
-            Self::Client(client) => write!(f, "{client}"),
-        }
-    }
 }
 
 #[derive(Debug, Default)]

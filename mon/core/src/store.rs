@@ -1,6 +1,5 @@
 //! [`Store`]: the place of a pool, as an administrator names it.
 
-use std::fmt;
 use std::str::FromStr;
 
 use pando_proto::OsdId;
@@ -15,10 +14,11 @@ const MAX_URL_BYTES: usize = 1024;
 const LASTING_SECONDS: u64 = 40;
 
 /// The place of a pool.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, derive_more::Display)]
 pub enum Store {
     /// The disks of the OSDs: `osds`.
     #[default]
+    #[display("osds")]
     Osds,
     /// A PostgreSQL database: `postgres://USER@HOST[:PORT][,HOST[:PORT]]/DATABASE`.
     Database(String),
@@ -131,15 +131,6 @@ impl FromStr for Store {
             }
             _ => Err(invalid("a store is `osds`, postgres://USER@HOST/DATABASE or s3://BUCKET/PREFIX")),
         }
-    }
-}
-
-impl fmt::Display for Store {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Osds => "osds",
-            Self::Database(url) | Self::Bucket(url) => url,
-        })
     }
 }
 

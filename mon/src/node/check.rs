@@ -76,11 +76,7 @@ pub(super) fn check(message: &Message, raw: &RawNode<RaftStorage>, map: &Cluster
             if message.request_snapshot == 0 { Ok(()) } else { Err("mons do not ask for snapshots") }
         }
         MessageType::MsgReadIndex | MessageType::MsgReadIndexResp => {
-            if message.entries.len() == 1 {
-                Ok(())
-            } else {
-                Err("a read has one entry")
-            }
+            (message.entries.len() == 1).ok_or("a read has one entry")
         }
         // Raft answers a snapshot that is older than the log, and does not install it.
         MessageType::MsgSnapshot if snapshot_index < committed => Ok(()),
@@ -129,12 +125,8 @@ fn check_snapshot(message: &Message, own: &ClusterMap, cluster: Option<[u8; 16]>
         return Err("its snapshot has no position in the log");
     }
     let members = metadata.get_conf_state();
-    if !is_simple(members) {
-        return Err("its snapshot's members do not form a valid group");
-    }
-    if !members.voters.contains(&message.from) {
-        return Err("its snapshot does not name the sender as a voter");
-    }
+    is_simple(members).ok_or("its snapshot's members do not form a valid group")?;
+    members.voters.contains(&message.from).ok_or("its snapshot does not name the sender as a voter")?;
     let map = read_map(message.get_snapshot().get_data()).ok_or("its snapshot cannot be read")?;
     if members.voters.iter().chain(&members.learners).any(|raft_id| map.mon_with_raft_id(*raft_id).is_none()) {
         return Err("its snapshot's map does not name all members");

@@ -38,9 +38,7 @@ impl Node {
 
     /// Checks whether the node may propose a command now. Returns its state as the leader.
     fn admit(&self, command: &Command) -> Result<&Leader, Error> {
-        if !self.is_leader() {
-            return Err(self.not_leader());
-        }
+        self.is_leader().ok_or_else(|| self.not_leader())?;
         let Some(leader) = self.leading.as_ref().filter(|_| self.is_ready_leader()) else {
             let error = Error::new(Reason::Unavailable, "this mon was elected a moment ago and is catching up");
             return Err(error.retry_after(RETRY_HINT));

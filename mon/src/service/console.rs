@@ -171,10 +171,8 @@ async fn explain_missing_leader(mon: &Mon) -> HttpRefusal {
 
 async fn get_history(visitor: Visitor, Query(selection): Query<Selection>) -> Answer<mon::GetHistoryResponse> {
     let Selection { after_millis, max_age_millis, slow_requests, .. } = selection;
-    let request = visitor.request(
-        "GetHistory",
-        mon::GetHistoryRequest { after_millis, max_age_millis, slow_requests, is_local: false },
-    )?;
+    let message = mon::GetHistoryRequest { after_millis, max_age_millis, slow_requests, is_local: false };
+    let request = visitor.request("GetHistory", message)?;
     Ok(Json(visitor.admin.get_history(request).await?.into_inner()))
 }
 
@@ -243,9 +241,7 @@ async fn pin_subtree(
     Path(subtree): Path<u64>,
     Json(to): Json<Destination<Option<u32>>>,
 ) -> Answer<()> {
-    visitor
-        .admin
-        .pin_subtree(visitor.request("PinSubtree", mon::PinSubtreeRequest { subtree, rank: to.rank })?)
-        .await?;
+    let request = visitor.request("PinSubtree", mon::PinSubtreeRequest { subtree, rank: to.rank })?;
+    visitor.admin.pin_subtree(request).await?;
     Ok(Json(()))
 }

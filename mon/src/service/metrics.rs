@@ -133,7 +133,7 @@ fn add_mirrors(scrape: &mut Scrape, ClusterState { mirrors, .. }: &ClusterState)
     // Both ends of a mirror may be in this cluster.
     let mut times = BTreeMap::new();
     let mut failing = BTreeMap::new();
-    for report in mirrors.iter().map(|end| &end.report).filter(|report| report.role != Role::Promoted.word()) {
+    for report in mirrors.iter().map(|end| &end.report).filter(|report| report.role != Role::Promoted.to_string()) {
         times.insert(&report.id, report.state_millis as f64 / 1e3);
         let is_failing = failing.entry(&report.id).or_insert(0.0);
         *is_failing = f64::from(report.is_failing).max(*is_failing);
@@ -160,12 +160,8 @@ fn add_jobs(scrape: &mut Scrape, ClusterState { status, .. }: &ClusterState) {
 /// Adds the figures of quotas and trashes. Metrics contain no names of directories.
 fn add_directories(scrape: &mut Scrape, ClusterState { map, directories, .. }: &ClusterState) {
     let mut add = |name: &str, help: &str, figure: fn(&DirectoryUsage) -> Option<f64>| {
-        scrape.values(
-            name,
-            help,
-            "subtree",
-            directories.iter().filter_map(|it| Some((SubtreeId(it.subtree), figure(it)?))),
-        );
+        let values = directories.iter().filter_map(|it| Some((SubtreeId(it.subtree), figure(it)?)));
+        scrape.values(name, help, "subtree", values);
     };
     add("directory_bytes", "Sum of the sizes of the files below a counted directory.", |it| {
         Some(it.usage?.bytes as f64)

@@ -8,7 +8,7 @@ use pando_proto::mon::raft_service_server::RaftService;
 use pando_proto::mon::{
     DeliverRequest, DeliverResponse, GetRaftStateRequest, GetRaftStateResponse, ProposeRequest, ProposeResponse,
 };
-use pando_proto::{Error, Reason};
+use pando_proto::{Error, Reason, Result};
 use protobuf::Message as _;
 use raft::eraftpb::Message;
 use tonic::{Request, Response, Status};
@@ -22,7 +22,7 @@ pub(super) struct Group(pub(super) Arc<Mon>);
 impl Group {
     /// Refuses the proposals of a mon that must not join: an older program (R56), or a data directory from before the
     /// last recovery (R58).
-    fn check_sender(&self, request: &ProposeRequest) -> Result<(), Error> {
+    fn check_sender(&self, request: &ProposeRequest) -> Result<()> {
         let map = self.0.map.borrow();
         check_level(map.feature_level, "pando-mon", request.feature_level)?;
         if (1..map.history.recovered_at.0).contains(&request.map_epoch) {

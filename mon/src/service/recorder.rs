@@ -123,12 +123,8 @@ impl Recorder {
     async fn fetch(&self, other: u64, after_millis: i64) -> Option<GetHistoryResponse> {
         let mut client =
             AdminServiceClient::new(self.mon.channel_to(other)?).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        let mut request = Request::new(GetHistoryRequest {
-            after_millis,
-            max_age_millis: 0,
-            slow_requests: u32::MAX,
-            is_local: true,
-        });
+        let message = GetHistoryRequest { after_millis, max_age_millis: 0, slow_requests: u32::MAX, is_local: true };
+        let mut request = Request::new(message);
         request.metadata_mut().insert_bin(CLUSTER_HEADER, MetadataValue::from_bytes(&self.mon.cluster_id_bytes()));
         Some(timeout(FETCH_TIMEOUT, client.get_history(request)).await.ok()?.ok()?.into_inner())
     }

@@ -17,16 +17,13 @@ const MAX_LIMITS_PER_REQUEST: usize = 1000;
 /// Largest number of transactions in one request.
 const MAX_TRANSACTIONS_PER_REQUEST: usize = 512;
 
-fn check_count(named: &[u64]) -> Result<(), Error> {
-    if named.len() > MAX_SUBTREES_PER_REQUEST {
-        let message = format!("the request names {} subtrees: at most {MAX_SUBTREES_PER_REQUEST}", named.len());
-        return Err(Error::new(Reason::InvalidRequest, message));
-    }
-    Ok(())
+fn check_count(verb: &str, count: usize, what: &str, most: usize) -> Result<(), Error> {
+    let refusal = || Error::new(Reason::InvalidRequest, format!("the request {verb} {count} {what}: at most {most}"));
+    (count <= most).ok_or_else(refusal)
 }
 
 pub(super) fn split(request: mon::SplitSubtreeRequest) -> Result<Command, Error> {
-    check_count(&request.adopted)?;
+    check_count("names", request.adopted.len(), "subtrees", MAX_SUBTREES_PER_REQUEST)?;
     Ok(Command::SplitSubtree(SplitSubtree {
         parent: request.parent,
         parent_epoch: request.parent_epoch,
@@ -40,15 +37,12 @@ pub(super) fn split(request: mon::SplitSubtreeRequest) -> Result<Command, Error>
 }
 
 pub(super) fn raise_routes(request: mon::RaiseRoutesRequest) -> Result<Command, Error> {
-    check_count(&request.subtrees)?;
+    check_count("names", request.subtrees.len(), "subtrees", MAX_SUBTREES_PER_REQUEST)?;
     Ok(Command::RaiseRoutes(request))
 }
 
 pub(super) fn set_inherited_limits(request: mon::SetInheritedLimitsRequest) -> Result<Command, Error> {
-    if request.limits.len() > MAX_LIMITS_PER_REQUEST {
-        let message = format!("the request has {} limits: at most {MAX_LIMITS_PER_REQUEST}", request.limits.len());
-        return Err(Error::new(Reason::InvalidRequest, message));
-    }
+    check_count("has", request.limits.len(), "limits", MAX_LIMITS_PER_REQUEST)?;
     Ok(Command::SetInheritedLimits(request))
 }
 
@@ -71,13 +65,7 @@ pub(super) fn decide(request: mon::DecideTransactionRequest) -> Command {
 }
 
 pub(super) fn finish(request: mon::FinishTransactionsRequest) -> Result<Command, Error> {
-    if request.transactions.len() > MAX_TRANSACTIONS_PER_REQUEST {
-        let message = format!(
-            "the request names {} transactions: at most {MAX_TRANSACTIONS_PER_REQUEST}",
-            request.transactions.len()
-        );
-        return Err(Error::new(Reason::InvalidRequest, message));
-    }
+    check_count("names", request.transactions.len(), "transactions", MAX_TRANSACTIONS_PER_REQUEST)?;
     Ok(Command::FinishTransactions(request))
 }
 

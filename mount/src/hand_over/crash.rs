@@ -4,6 +4,7 @@
 //! directory that has lost entries. No program can use the content of a damaged file.
 
 use std::collections::BTreeSet;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -169,11 +170,7 @@ impl Call {
 ///
 /// The requests in `begun` may have had an effect, and get EIO. All others get EINTR, because they may be lookups: after any
 /// error but that and ENOMEM, Linux drops the name, and detaches all mounts below it.
-pub fn fail_requests(
-    connection: &std::os::fd::OwnedFd,
-    ids: impl Iterator<Item = u64>,
-    begun: &BTreeSet<u64>,
-) -> Vec<u64> {
+pub fn fail_requests(connection: &OwnedFd, ids: impl Iterator<Item = u64>, begun: &BTreeSet<u64>) -> Vec<u64> {
     let fail =
         |id: &u64| device::answer(connection, *id, Err(if begun.contains(id) { Errno::EIO } else { Errno::EINTR }));
     // 0 means a notification, and an odd id an interrupt.

@@ -5,6 +5,7 @@
 //! 3. The gate closes. The running requests end, except those that wait for locks, and the last changes are stored.
 //!    If that takes too long, the gate opens, and step 2 follows again.
 
+use std::mem::DropGuard;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,19 +27,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const MAX_PARALLEL_CHECKS: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// An attempt to park. Dropping it lets the mount go on.
-struct Attempt<'m>(&'m Mounted);
-
-impl Drop for Attempt<'_> {
-    fn drop(&mut self) {
-        self.0.gate.open();
-        self.0.kernel.allow_keeping(true);
-    }
-}
-
 /// Parks the mount, or returns the obstacle. After a success, the process has to end before another task runs.
 pub async fn park(mount: Arc<Mounted>) -> Result<(), String> {
-    let attempt = Attempt(&mount);
+    // Unless the attempt succeeds, the mount goes on.
+    let attempt = DropGuard::new(&mount, |mount| {
+        mount.gate.open();
+        mount.kernel.allow_keeping(true);
+    });
     mount.kernel.allow_keeping(false);
     // The running requests may have chosen their timeouts already.
     unless_away(catch_up(&mount)).await?;

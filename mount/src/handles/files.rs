@@ -9,22 +9,17 @@ use pando_client::ReconnectingCache;
 use pando_crash_records::{Record, Stored, kinds};
 use parking_lot::Mutex;
 use rustc_hash::FxHashMap;
+use smart_default::SmartDefault;
 
 use crate::Result;
 use crate::requests::appends::Appends;
 use crate::requests::convert::errno;
 
 /// Table of open files or directories, by the number that the kernel knows. Each has a crash record of the kind `R`.
-#[derive(Debug)]
+#[derive(Debug, SmartDefault)]
 pub struct Handles<T, R>(Mutex<FxHashMap<u64, Entry<T, R>>>);
 
 type Entry<T, R> = (Arc<T>, Stored<R>);
-
-impl<T, R> Default for Handles<T, R> {
-    fn default() -> Self {
-        Self(Mutex::default())
-    }
-}
 
 impl<T, R: Record> Handles<T, R> {
     pub fn add(&self, handle: FileHandle, open: T, record: Stored<R>) -> FileHandle {

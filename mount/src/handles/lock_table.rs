@@ -1,5 +1,6 @@
 //! Table of the owners that may have locks through this mount (R49).
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 
 use fuser::{FileHandle, LockOwner, RequestId};
@@ -34,15 +35,6 @@ pub struct LockTable {
     waits: Mutex<FxHashMap<RequestId, Stored<kinds::LockWait>>>,
 }
 
-/// The time in which a request waits for a lock.
-pub struct LockWait<'t>(&'t LockTable, RequestId);
-
-impl Drop for LockWait<'_> {
-    fn drop(&mut self) {
-        self.0.waits.lock().remove(&self.1);
-    }
-}
-
 pub fn lock_to_record(FileHandle(handle): FileHandle, lock: FileLock) -> kinds::Lock {
     let FileLock { owner, pid, kind, start, end, is_flock, .. } = lock;
     kinds::Lock { handle, owner, pid, kind, start, end, is_flock }
@@ -54,9 +46,10 @@ pub fn lock_from_record(record: kinds::Lock) -> (FileHandle, FileLock) {
 }
 
 impl LockTable {
-    pub fn begin_wait(&self, id: RequestId, record: Stored<kinds::LockWait>) -> LockWait<'_> {
+    /// Notes that a request waits for a lock, until the result is dropped.
+    pub fn begin_wait(&self, id: RequestId, record: Stored<kinds::LockWait>) -> impl Sized {
         self.waits.lock().insert(id, record);
-        LockWait(self, id)
+        DropGuard::new(id, |id| drop(self.waits.lock().remove(&id)))
     }
 
     pub fn is_waiting(&self, id: RequestId) -> bool {

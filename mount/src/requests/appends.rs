@@ -104,13 +104,8 @@ impl Appends {
         let Some(joining) = self.state.lock().joining.take() else { return Stored::default() };
         let Joining { pid: thread, rest, pieces, .. } = &joining;
         let pieces = pieces.concat();
-        records.add(&kinds::Append {
-            handle: handle.0,
-            thread: *thread,
-            rest_start: rest.start,
-            rest_end: rest.end,
-            pieces,
-        })
+        let std::ops::Range { start: rest_start, end: rest_end } = *rest;
+        records.add(&kinds::Append { handle: handle.0, thread: *thread, rest_start, rest_end, pieces })
     }
 
     /// Stores the pieces of an append that has ended early.

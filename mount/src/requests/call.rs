@@ -91,10 +91,8 @@ pub async fn outlast_program<T, F: Future<Output = pando_client::Result<T>>>(
 ) -> crate::Result<T> {
     let pauses = RELEASE_TIME.as_millis().div_ceil(PROGRAM_RETRY_DELAY.as_millis()) as u64;
     let attempt = move || change().map_err(crate::requests::convert::errno);
-    Retry::every(PROGRAM_RETRY_DELAY)
-        .for_attempts(pauses + 1)
-        .run(|errno| *errno == fuser::Errno::ETXTBSY, attempt)
-        .await
+    let retry = Retry::every(PROGRAM_RETRY_DELAY).for_attempts(pauses + 1);
+    retry.run(|errno| *errno == fuser::Errno::ETXTBSY, attempt).await
 }
 
 impl Call {

@@ -10,7 +10,7 @@ use pando_crash_records::kinds;
 use pando_rpc::{Backoff, waiting_for};
 
 use crate::Result;
-use crate::handles::lock_table::{FileLocks, Holder, LockWait, lock_to_record};
+use crate::handles::lock_table::{FileLocks, Holder, lock_to_record};
 use crate::requests::call::Call;
 use crate::requests::convert::errno;
 
@@ -88,7 +88,7 @@ impl Call {
     }
 
     /// Notes that the request waits for the lock of another owner, so that a later process can go on with it.
-    pub fn begin_lock_wait(&self, handle: FileHandle, wanted: FileLock) -> LockWait<'_> {
+    pub fn begin_lock_wait(&self, handle: FileHandle, wanted: FileLock) -> impl Sized {
         let wanted = lock_to_record(handle, wanted);
         let record = kinds::LockWait { request: self.id.0, thread: self.pid, ino: self.ino, wanted };
         self.mount.locks.begin_wait(self.id, self.mount.records.add(&record))

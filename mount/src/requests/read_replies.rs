@@ -11,6 +11,7 @@ use pando_rpc::DataThreads;
 pub const STREAM_READ_BYTES: u32 = 128 << 10;
 
 /// See the [module](self).
+#[derive(Default)]
 pub struct ReadReplies {
     threads: DataThreads,
     /// The caller of the last large read.
@@ -26,12 +27,7 @@ const SINGLE_STREAM_READS: u32 = 64;
 
 impl ReadReplies {
     pub fn new(threads: usize) -> Self {
-        Self {
-            threads: DataThreads::new(threads),
-            last_reader: 0.into(),
-            shared_replies: 0.into(),
-            running: Arc::default(),
-        }
+        Self { threads: DataThreads::new(threads), ..Self::default() }
     }
 
     /// Returns true if the kernel has all replies.

@@ -9,6 +9,7 @@ use pando_client::Cache;
 use pando_proto::mds::{RemovalManner, Remover};
 use pando_proto::removers::{DRIVER_PROGRAMS, REMOVAL_PROGRAMS};
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 
 use crate::requests::call::Call;
 use crate::requests::caller::{Process, Processes};
@@ -40,29 +41,23 @@ struct Origin {
     driver: Option<Process>,
 }
 
+#[derive(SmartDefault)]
 struct Tables {
     /// The processes of the threads that have used a directory, each with the time at which it was read.
+    #[default(LruCache::new(MAX_THREADS))]
     users: LruCache<u32, (Instant, Process)>,
     /// The processes of the threads that have removed a name. A shell that becomes `rm` is not in this table yet.
+    #[default(LruCache::new(MAX_THREADS))]
     origins: LruCache<u32, (Instant, Origin)>,
     /// The uses by process, program and directory.
+    #[default(LruCache::new(MAX_USES))]
     uses: LruCache<(u32, Bytes, u64), Use>,
     last_listing: u64,
 }
 
 /// See the [module](self).
+#[derive(Default)]
 pub struct Removers(Mutex<Tables>);
-
-impl Default for Removers {
-    fn default() -> Self {
-        Self(Mutex::new(Tables {
-            users: LruCache::new(MAX_THREADS),
-            origins: LruCache::new(MAX_THREADS),
-            uses: LruCache::new(MAX_USES),
-            last_listing: 0,
-        }))
-    }
-}
 
 fn runs_one_of(process: &Process, programs: &[&str]) -> bool {
     programs.iter().any(|program| process.program == program.as_bytes())

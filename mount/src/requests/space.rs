@@ -53,12 +53,10 @@ impl Call {
         // The number of inodes in the cluster is only an estimate. A quota has counted its own, also without a limit.
         let [all_inodes, free_inodes] = bytes.map(|bytes| bytes / INODE_BYTES);
         let all_inodes = quotas.first().map_or(all_inodes, |quota| quota.usage.inodes().saturating_add(free_inodes));
+        let inode_quotas = quotas.iter().map(|quota| (quota.max_files, quota.usage.inodes()));
         Ok(Space {
             bytes: limited(bytes, quotas.iter().map(|quota| (quota.max_bytes, quota.usage.bytes))),
-            inodes: limited(
-                [all_inodes, free_inodes],
-                quotas.iter().map(|quota| (quota.max_files, quota.usage.inodes())),
-            ),
+            inodes: limited([all_inodes, free_inodes], inode_quotas),
             max_name_bytes: cluster.max_name_bytes,
         })
     }

@@ -1,6 +1,5 @@
 //! The work of the requests about `.snapshots` and the inodes below it.
 
-use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -30,15 +29,8 @@ const SETUID_BIT: u16 = 0o4000;
 const SETGID_BITS: u16 = 0o2010;
 
 /// A request about an inode in a snapshot. The [`Call`] in it has the inode and the user.
+#[derive(derive_more::Deref)]
 pub struct SnapshotCall(pub Call);
-
-impl Deref for SnapshotCall {
-    type Target = Call;
-
-    fn deref(&self) -> &Call {
-        &self.0
-    }
-}
 
 impl SnapshotCall {
     pub(super) fn state(&self) -> &Snapshots {

@@ -15,10 +15,6 @@ pub struct Crashes {
     faults: Vec<Instant>,
 }
 
-fn reaches(times: &[Instant], (count, span): (usize, Duration), now: Instant) -> bool {
-    times.iter().filter(|time| now - **time < span).count() >= count
-}
-
 impl Crashes {
     /// Counts the end of a worker. A SIGKILL is no fault. Returns the reason if the mount has to end.
     pub fn count(&mut self, is_fault: bool, now: Instant) -> Result<(), String> {
@@ -36,7 +32,8 @@ impl Crashes {
     }
 
     pub fn suspects_request(&self, now: Instant) -> bool {
-        reaches(&self.faults, SUSPECT_FAULTS, now)
+        let (count, span) = SUSPECT_FAULTS;
+        self.faults.iter().filter(|time| now - **time < span).count() >= count
     }
 }
 

@@ -222,11 +222,8 @@ impl Machine {
         } else {
             return effects;
         };
-        effects
-            .into_iter()
-            .filter(|effect| !matches!(effect, Effect::Restart(_)))
-            .chain([Effect::End(ending)])
-            .collect()
+        let others = effects.into_iter().filter(|effect| !matches!(effect, Effect::Restart(_)));
+        others.chain([Effect::End(ending)]).collect()
     }
 
     fn on_worker_event(&mut self, event: WorkerEvent, now: Instant) -> Vec<Effect> {

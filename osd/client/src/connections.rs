@@ -13,7 +13,7 @@ use pando_proto::osd::{
     ReadRequest, ReadResponse, RecordFrame, RecordRequest, WriteRequest, WriteResponse, object_reply, object_request,
     record_reply, record_request,
 };
-use pando_proto::{Error, MAX_MESSAGE_BYTES, MAX_STREAMED_BYTES, Reason};
+use pando_proto::{Error, MAX_MESSAGE_BYTES, MAX_STREAMED_BYTES, Reason, Result};
 use pando_rpc::bulk::{self, BulkMessage, DATA_CONNECTION_HEADER};
 use pando_rpc::pipe::{Pipe, PipeReplies, pipe};
 use pando_rpc::{Keepalive, Net, queue};
@@ -158,7 +158,7 @@ impl Connections {
         self.data.get_or_init(|| Arc::new(DataConnections::new(Arc::clone(&self.net), count)));
     }
 
-    fn connection(&self, address: &str, map: &ClusterMap) -> Result<Arc<Connection>, Error> {
+    fn connection(&self, address: &str, map: &ClusterMap) -> Result<Arc<Connection>> {
         if let Some(known) = self.by_address.lock().get(address) {
             return Ok(Arc::clone(known));
         }
@@ -177,7 +177,7 @@ impl Connections {
     }
 
     /// Returns the way to an OSD of `map`, for a call about objects.
-    pub(crate) fn objects(&self, address: &str, map: &ClusterMap) -> Result<ObjectLink, Error> {
+    pub(crate) fn objects(&self, address: &str, map: &ClusterMap) -> Result<ObjectLink> {
         self.stamp.bind(&map.cluster_id);
         let data = self.data.get().cloned();
         Ok(ObjectLink { connection: self.connection(address, map)?, stamp: self.stamp.clone(), data })
@@ -185,7 +185,7 @@ impl Connections {
 
     /// Returns the record stream to an OSD of `map`. A new stream is opened if there is none, or if the last one
     /// broke.
-    pub(crate) async fn records(&self, address: &str, map: &ClusterMap) -> Result<RecordPipe, Error> {
+    pub(crate) async fn records(&self, address: &str, map: &ClusterMap) -> Result<RecordPipe> {
         let connection = self.connection(address, map)?;
         let mut slot = connection.pipe.lock().await;
         if let Some(open) = slot.as_ref().filter(|open| !open.is_closed()) {
@@ -207,7 +207,7 @@ fn to_frames(requests: Vec<(u64, record_request::Call)>) -> impl Iterator<Item =
     })
 }
 
-async fn open_stream(channel: OsdChannel) -> Result<RecordPipe, Error> {
+async fn open_stream(channel: OsdChannel) -> Result<RecordPipe> {
     let (calls, requests, replies) = pipe(PIPE_CAPACITY, MAX_FRAME_REQUESTS);
     let frames = requests.flat_map(|requests| futures_util::stream::iter(to_frames(requests)));
     let mut client = RecordServiceClient::new(channel)

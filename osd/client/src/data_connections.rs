@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use pando_proto::Error;
+use pando_proto::Result;
 use pando_rpc::{DataThreads, Keepalive, Net, Seat};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
@@ -54,7 +54,7 @@ impl DataConnections {
         }
     }
 
-    fn channel(&self, seat: &Seat, address: &str) -> Result<Channel, Error> {
+    fn channel(&self, seat: &Seat, address: &str) -> Result<Channel> {
         match self.open.lock().entry((seat.index, address.to_owned())) {
             Entry::Occupied(mut open) => {
                 open.get_mut().is_used = true;

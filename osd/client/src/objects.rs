@@ -15,7 +15,7 @@ use pando_proto::osd::{
     ListRequest, Mutation, ObjectId, ObjectToken, ReadRequest, StatRequest, StatResponse, ThinRequest, TrimKind,
     TrimRequest, WriteRequest,
 };
-use pando_proto::{ClientId, Epoch, Error, Ino, PgId, PoolId, Reason};
+use pando_proto::{ClientId, Epoch, Error, Ino, PgId, PoolId, Reason, Result};
 use pando_rpc::{Keepalive, Net, Shutdown};
 use rustc_hash::FxHashSet;
 use tonic::{Response, Status};
@@ -104,10 +104,8 @@ impl ObjectClient {
 
     /// Waits until no dropped or failed mutation can change an object of the file any more, or the session is over.
     pub async fn wait_for_cancellations(&self, ino: Ino) {
-        self.shared
-            .sequences
-            .wait_for_cancellations(Some(ino), &self.shared.shutdown, || self.cancel_abandoned())
-            .await;
+        let Shared { sequences, shutdown, .. } = &*self.shared;
+        sequences.wait_for_cancellations(Some(ino), shutdown, || self.cancel_abandoned()).await;
     }
 
     /// Writes `data` at `offset` of an object, and returns the object's size. The data is durable on all members then.
@@ -115,7 +113,7 @@ impl ObjectClient {
     /// The write is repeated with the same number until the outcome is known. Errors: [`Reason::StaleGeneration`] if
     /// the file was truncated, spilled or purged meanwhile; [`Reason::StaleSession`], [`Reason::NoSpace`],
     /// [`Reason::TooLarge`].
-    pub async fn write(&self, object: ObjectId, generation: u64, offset: u64, data: Bytes) -> Result<u64, Error> {
+    pub async fn write(&self, object: ObjectId, generation: u64, offset: u64, data: Bytes) -> Result<u64> {
         check_size(data.len())?;
         let reply = self.mutate(object, generation, |link, mutation| {
             let request = WriteRequest {
@@ -141,7 +139,7 @@ impl ObjectClient {
         kind: TrimKind,
         offset: u64,
         length: u64,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         let reply = self.mutate(object, generation, |link, mutation| {
             let (object, mutation) = (Some(object), Some(mutation));
             let request = TrimRequest { object, mutation, kind: kind.into(), offset, length };
@@ -167,7 +165,7 @@ impl ObjectClient {
     /// Frees the earlier contents of a file's objects in the placement group of `request.object` (R103).
     ///
     /// Errors: those of the OSD.
-    pub async fn thin(&self, request: ThinRequest) -> Result<(), Error> {
+    pub async fn thin(&self, request: ThinRequest) -> Result<()> {
         let reply = self.until_definite(request.object.unwrap_or_default(), |link, map_epoch| {
             let request = ThinRequest { map_epoch, ..request.clone() };
             async move { link.unary().thin(request).await.map(drop) }
@@ -189,7 +187,7 @@ impl ObjectClient {
     /// Reads bytes of an object, up to its end. The rest of the file up to its size is zeros.
     ///
     /// Errors: [`Reason::StaleGeneration`], [`Reason::Corrupt`].
-    pub async fn read(&self, object: ObjectId, generation: u64, offset: u64, length: u64) -> Result<Bytes, Error> {
+    pub async fn read(&self, object: ObjectId, generation: u64, offset: u64, length: u64) -> Result<Bytes> {
         let reply = self.until_definite(object, |link, map_epoch| {
             let request = ReadRequest {
                 object: Some(object),
@@ -213,7 +211,7 @@ impl ObjectClient {
     /// Returns the size and generation of an object.
     ///
     /// Errors: those of the OSD.
-    pub async fn stat(&self, object: ObjectId) -> Result<StatResponse, Error> {
+    pub async fn stat(&self, object: ObjectId) -> Result<StatResponse> {
         let reply = self.until_definite(object, |link, map_epoch| {
             let request = StatRequest {
                 object: Some(object),
@@ -231,7 +229,7 @@ impl ObjectClient {
     /// the OSD chooses the number.
     ///
     /// Errors: those of the OSD.
-    pub async fn list(&self, pg: PgId, after: Option<ObjectId>, limit: u32) -> Result<(Vec<ObjectId>, bool), Error> {
+    pub async fn list(&self, pg: PgId, after: Option<ObjectId>, limit: u32) -> Result<(Vec<ObjectId>, bool)> {
         let reply = self.until_definite(pg, |link, map_epoch| {
             let request = ListRequest {
                 pool: pg.pool.0,
@@ -255,7 +253,7 @@ impl ObjectClient {
         object: ObjectId,
         generation: u64,
         call: impl Fn(ObjectLink, Mutation) -> F,
-    ) -> Result<T, Error> {
+    ) -> Result<T> {
         let shutdown = &self.shared.shutdown;
         let number = self.shared.sequences.begin(object, generation, shutdown, || self.cancel_abandoned()).await?;
         let mut pending = PendingMutation::new(self, NumberedMutation { number, object, generation });
@@ -324,7 +322,7 @@ impl ObjectClient {
     }
 
     /// Sends a mutation that changes nothing, to use up its number.
-    pub(crate) async fn attempt_empty_mutation(&self, numbered: NumberedMutation) -> Result<(), Error> {
+    pub(crate) async fn attempt_empty_mutation(&self, numbered: NumberedMutation) -> Result<()> {
         let nothing = |link: ObjectLink, map_epoch: u64| {
             let (object, mutation) = (Some(numbered.object), Some(self.mutation(numbered, map_epoch)));
             let request = TrimRequest { object, mutation, kind: TrimKind::Zero.into(), offset: 0, length: 0 };
@@ -337,7 +335,7 @@ impl ObjectClient {
         &self,
         target: impl Target,
         call: impl Fn(ObjectLink, u64) -> F,
-    ) -> Result<T, Error> {
+    ) -> Result<T> {
         let _waiting = self.shared.waits.begin(Awaited::Pg(target.pg(&self.shared.map.current())));
         let mut backoff = None;
         loop {
@@ -355,7 +353,7 @@ impl ObjectClient {
         &self,
         target: impl Target,
         call: &impl Fn(ObjectLink, u64) -> F,
-    ) -> Result<T, Error> {
+    ) -> Result<T> {
         let map = self.shared.map.current();
         let pg = target.pg(&map);
         // A newer map may have the pool in the bucket, or a further data pool.
@@ -372,15 +370,11 @@ impl ObjectClient {
             answer = tokio::time::timeout(ATTEMPT_TIMEOUT, call(link, map_epoch)) => answer,
             error = self.shared.reachability.wait_until_replaced(pg, osd) => return Err(error),
         };
-        match answer {
-            Ok(result) => result.map_err(|status| {
-                if !Error::is_from_peer(&status) {
-                    self.shared.reachability.suspect(osd);
-                }
-                osd_error(&status)
-            }),
-            Err(_) => Err(Error::new(Reason::Timeout, format!("{address} did not answer for 10 s"))),
+        let answer = answer.map_err(|_| Error::new(Reason::Timeout, format!("{address} did not answer for 10 s")))?;
+        if answer.as_ref().is_err_and(|status| !Error::is_from_peer(status)) {
+            self.shared.reachability.suspect(osd);
         }
+        answer.map_err(|status| osd_error(&status))
     }
 }
 

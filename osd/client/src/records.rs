@@ -10,7 +10,7 @@ use pando_mon_client::{MapWatch, OsdLinks};
 use pando_proto::osd::record_reply::Result as Reply;
 use pando_proto::osd::record_request::Call;
 use pando_proto::osd::{CommitRequest, CommitResponse, GetRequest, RaiseFenceRequest, RaiseFenceResponse, ScanRequest};
-use pando_proto::{Epoch, Error, Reason, ShardId, SubtreeId};
+use pando_proto::{Epoch, Error, Reason, Result, ShardId, SubtreeId};
 use pando_rpc::{Keepalive, Net, Shutdown};
 
 use crate::connections::Connections;
@@ -58,7 +58,7 @@ impl RecordClient {
     /// Commits a batch. The client repeats the batch until it is done or fenced (R7).
     ///
     /// Errors: each error means for certain that nothing was written.
-    pub async fn commit(&self, request: impl Borrow<CommitRequest>) -> Result<CommitResponse, Error> {
+    pub async fn commit(&self, request: impl Borrow<CommitRequest>) -> Result<CommitResponse> {
         let request = request.borrow();
         let shard = shard(request.shard)?;
         let reply =
@@ -70,12 +70,7 @@ impl RecordClient {
     }
 
     /// Raises a subtree's fence in a shard. The client repeats the call until there is an answer.
-    pub async fn raise_fence(
-        &self,
-        shard: ShardId,
-        subtree: SubtreeId,
-        epoch: Epoch,
-    ) -> Result<RaiseFenceResponse, Error> {
+    pub async fn raise_fence(&self, shard: ShardId, subtree: SubtreeId, epoch: Epoch) -> Result<RaiseFenceResponse> {
         let reply = self.until_definite(shard, |map_epoch| {
             Call::RaiseFence(RaiseFenceRequest { shard: shard.0.into(), subtree: subtree.0, epoch: epoch.0, map_epoch })
         });
@@ -88,7 +83,7 @@ impl RecordClient {
     /// Returns the values of `keys`, in the same order; `None` for keys without a record.
     ///
     /// Errors: [`Reason::Timeout`] if the shard's PG does not answer for 30 s.
-    pub async fn get(&self, shard: ShardId, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>, Error> {
+    pub async fn get(&self, shard: ShardId, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>> {
         let count = keys.len();
         let reply = self
             .read(shard, |map_epoch| Call::Get(GetRequest { shard: shard.0.into(), keys: keys.clone(), map_epoch }));
@@ -104,16 +99,16 @@ impl RecordClient {
     /// page.
     ///
     /// Errors: as [`get`](Self::get).
-    pub async fn scan(&self, shard: ShardId, start: Bytes, end: Bytes, limit: u32) -> Result<Page, Error> {
+    pub async fn scan(&self, shard: ShardId, start: Bytes, end: Bytes, limit: u32) -> Result<Page> {
         self.scan_with(shard, ScanRequest { start, end, limit, ..ScanRequest::default() }).await
     }
 
     /// Does the same as [`scan`](Self::scan), but the values of bodies may end after their length.
-    pub async fn scan_heads(&self, shard: ShardId, start: Bytes, end: Bytes) -> Result<Page, Error> {
+    pub async fn scan_heads(&self, shard: ShardId, start: Bytes, end: Bytes) -> Result<Page> {
         self.scan_with(shard, ScanRequest { start, end, cuts_bodies: true, ..ScanRequest::default() }).await
     }
 
-    async fn scan_with(&self, shard: ShardId, request: ScanRequest) -> Result<Page, Error> {
+    async fn scan_with(&self, shard: ShardId, request: ScanRequest) -> Result<Page> {
         let reply = self
             .read(shard, |map_epoch| Call::Scan(ScanRequest { shard: shard.0.into(), map_epoch, ..request.clone() }));
         match reply.await? {
@@ -125,14 +120,12 @@ impl RecordClient {
         }
     }
 
-    async fn read(&self, shard: ShardId, call: impl Fn(u64) -> Call) -> Result<Reply, Error> {
-        match tokio::time::timeout(READ_TIMEOUT, self.until_definite(shard, call)).await {
-            Ok(result) => result,
-            Err(_) => Err(Error::new(Reason::Timeout, format!("{shard}: its placement group did not answer for 30 s"))),
-        }
+    async fn read(&self, shard: ShardId, call: impl Fn(u64) -> Call) -> Result<Reply> {
+        let silent = |_| Error::new(Reason::Timeout, format!("{shard}: its placement group did not answer for 30 s"));
+        tokio::time::timeout(READ_TIMEOUT, self.until_definite(shard, call)).await.map_err(silent)?
     }
 
-    async fn until_definite(&self, shard: ShardId, call: impl Fn(u64) -> Call) -> Result<Reply, Error> {
+    async fn until_definite(&self, shard: ShardId, call: impl Fn(u64) -> Call) -> Result<Reply> {
         let mut backoff = None;
         loop {
             let error = match self.attempt(shard, &call).await {
@@ -147,7 +140,7 @@ impl RecordClient {
         }
     }
 
-    async fn attempt(&self, shard: ShardId, call: &impl Fn(u64) -> Call) -> Result<Reply, Error> {
+    async fn attempt(&self, shard: ShardId, call: &impl Fn(u64) -> Call) -> Result<Reply> {
         let map = self.0.map.current();
         let pg = map.pg_of_shard(shard);
         let Some((osd, address)) = map.primary(pg) else {
@@ -168,14 +161,12 @@ impl RecordClient {
             }
             answer
         };
-        match tokio::time::timeout(ATTEMPT_TIMEOUT, attempt).await {
-            Ok(result) => result,
-            Err(_) => Err(Error::new(Reason::Timeout, format!("{address} did not answer for 5 s"))),
-        }
+        let silent = |_| Error::new(Reason::Timeout, format!("{address} did not answer for 5 s"));
+        tokio::time::timeout(ATTEMPT_TIMEOUT, attempt).await.map_err(silent)?
     }
 }
 
-fn shard(number: u32) -> Result<ShardId, Error> {
+fn shard(number: u32) -> Result<ShardId> {
     match u16::try_from(number) {
         Ok(shard) if number < pando_proto::ids::SHARDS => Ok(ShardId(shard)),
         _ => Err(Error::new(Reason::InvalidRequest, format!("{number} is no shard: there are 32768"))),

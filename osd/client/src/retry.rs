@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use pando_mon_client::MapWatch;
-use pando_proto::{Epoch, Error, MAX_MESSAGE_BYTES, Reason};
+use pando_proto::{Epoch, Error, MAX_MESSAGE_BYTES, Reason, Result};
 use pando_rpc::Shutdown;
 use tonic::Status;
 
@@ -44,7 +44,7 @@ pub(crate) fn osd_error(status: &Status) -> Error {
 
 /// Refuses a request that is too large for any OSD, before it is sent. The error of the transport would not be
 /// definite.
-pub(crate) fn check_size(bytes: usize) -> Result<(), Error> {
+pub(crate) fn check_size(bytes: usize) -> Result<()> {
     if bytes <= MAX_REQUEST_BYTES {
         return Ok(());
     }

@@ -111,8 +111,6 @@ impl Sequences {
     ) -> Result<T, Stopped> {
         loop {
             let cancelled = self.cancelled.notified();
-            tokio::pin!(cancelled);
-            cancelled.as_mut().enable();
             cancel();
             if let Some(result) = attempt() {
                 return Ok(result);

@@ -3,23 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pando_proto::{ClientId, Epoch, Error, Reason};
+use smart_default::SmartDefault;
 
 /// The permission with which a session changes an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, SmartDefault)]
 pub enum ObjectToken {
     /// A rank has issued the token under the map with this epoch.
     Issued(Epoch),
     /// The request has no token, because it is a purge of a rank, or comes from a client of an older release.
+    #[default]
     Missing {
         /// The epoch of the sender's map.
         map_epoch: Epoch,
     },
-}
-
-impl Default for ObjectToken {
-    fn default() -> Self {
-        Self::Missing { map_epoch: Epoch(0) }
-    }
 }
 
 /// The sessions of a map.

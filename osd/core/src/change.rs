@@ -1,7 +1,5 @@
 //! Changes of records and objects, which the core and the engines share.
 
-use std::fmt;
-
 use bytes::Bytes;
 use pando_proto::Ino;
 use pando_proto::generation::{COPY_BIT, MAX_VINTAGE, VINTAGE_BITS, original_of_copy};
@@ -11,7 +9,8 @@ use pando_proto::generation::{COPY_BIT, MAX_VINTAGE, VINTAGE_BITS, original_of_c
 pub const HOLE_ALIGNMENT_BYTES: u64 = 4096;
 
 /// Name of an object within its PG. Engines list objects in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{ino}.{index}")]
 pub struct ObjectKey {
     /// The file of the object.
     pub ino: Ino,
@@ -54,12 +53,6 @@ impl ObjectKey {
             Some(index) => Some(Self { index, ..self }),
             None => self.ino.0.checked_sub(1).map(|ino| Self::floor(Ino(ino))),
         }
-    }
-}
-
-impl fmt::Display for ObjectKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{}", self.ino, self.index)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use pando_proto::Ino;
 use pando_proto::osd::Fullness;
+use smart_default::SmartDefault;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -204,10 +205,11 @@ pub fn change_object(change: &Change) -> Option<ObjectKey> {
 }
 
 /// Position in a scan over the content of a PG. Records come first, then objects.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, SmartDefault)]
 pub enum Cursor {
     /// The scan continues with the records from this key on.
-    Records(Bytes),
+    #[default]
+    Records(#[default(crate::keys::REPLICATED)] Bytes),
     /// The scan continues with the objects after this one.
     Objects(Option<ObjectKey>),
     /// The scan is finished.

@@ -41,6 +41,7 @@ use bytes::Bytes;
 use pando_proto::osd::Fullness;
 use pando_proto::{ClientId, Error, OsdId, PgId, Reason, ShardId, SubtreeId};
 use rustc_hash::FxHashMap;
+use smart_default::SmartDefault;
 
 use crate::cache::Cache;
 use crate::fence::Fence;
@@ -82,9 +83,10 @@ enum Role {
 }
 
 /// Progress of a primary from its configuration to serving, or the reason why it serves nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
     /// The primary stores the number of its configuration. When that commit is durable, all earlier ones are.
+    #[default]
     Promising,
     /// The primary brings all members to one log (R25).
     Peering,
@@ -100,6 +102,7 @@ enum Stage {
 }
 
 /// State of a copy that is the primary of its placement group.
+#[derive(SmartDefault)]
 struct Primary {
     /// The progress towards serving.
     stage: Stage,
@@ -137,14 +140,17 @@ struct Primary {
     /// The number of the last undecided write of each object.
     undecided_objects: FxHashMap<ObjectKey, u64>,
     /// The fences of subtrees, as after all submitted writes.
+    #[default(Cache::new(MAX_CACHED_FENCES))]
     fences: Cache<(ShardId, SubtreeId), Fence>,
     /// The headers of objects, as after all submitted writes. `None` means that the object does not exist.
+    #[default(Cache::new(0))]
     headers: Cache<ObjectKey, Option<ObjectHeader>>,
     /// The window of each session, with the number of the last write that changed it. `None` until the windows are loaded.
     windows: Option<BTreeMap<ClientId, (Window, u64)>>,
     /// The state of the journal. It is loaded with the windows.
     journal: Journal,
     /// The tombstones that are deleted next.
+    #[default(Tombstones::new())]
     tombstones: Tombstones,
     /// Purges whose objects the shell lists at the moment, by ticket.
     purges: BTreeMap<u64, Listing>,
@@ -414,31 +420,6 @@ impl Pg {
 
 impl Primary {
     fn new(headers: usize) -> Self {
-        Self {
-            stage: Stage::Promising,
-            is_stepping_down: false,
-            peers: BTreeMap::new(),
-            pending_pull: None,
-            cannot_pull: Vec::new(),
-            loss_known_by: None,
-            decided: 0,
-            cleared_through: 0,
-            waiting: BTreeMap::new(),
-            queued: VecDeque::new(),
-            loading: FxHashMap::default(),
-            session_load: RetryState::default(),
-            reads: BTreeMap::new(),
-            executing: Vec::new(),
-            write_blockers: 0,
-            undecided_records: BTreeMap::new(),
-            undecided_objects: FxHashMap::default(),
-            fences: Cache::new(MAX_CACHED_FENCES),
-            headers: Cache::new(headers),
-            windows: None,
-            journal: Journal::default(),
-            tombstones: Tombstones::new(),
-            purges: BTreeMap::new(),
-            inspection: None,
-        }
+        Self { headers: Cache::new(headers), ..Self::default() }
     }
 }

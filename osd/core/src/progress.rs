@@ -26,12 +26,6 @@ impl Progress {
     }
 }
 
-impl Default for Cursor {
-    fn default() -> Self {
-        Self::Records(keys::REPLICATED)
-    }
-}
-
 impl From<Cursor> for ContentCursor {
     fn from(cursor: Cursor) -> Self {
         match cursor {

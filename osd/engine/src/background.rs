@@ -3,7 +3,7 @@
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::JoinHandle;
 
-use crate::EngineError;
+use crate::{EngineError, Result};
 
 /// Handle of a thread. Dropping the handle asks the thread to stop, and waits for its end.
 pub(crate) struct BackgroundThread {
@@ -14,11 +14,7 @@ pub(crate) struct BackgroundThread {
 
 impl BackgroundThread {
     /// Starts `run`, which has to return when its channel ends. `task` completes "the thread that" in the error.
-    pub fn start(
-        name: &str,
-        task: &str,
-        run: impl FnOnce(&Receiver<()>) + Send + 'static,
-    ) -> Result<Self, EngineError> {
+    pub fn start(name: &str, task: &str, run: impl FnOnce(&Receiver<()>) + Send + 'static) -> Result<Self> {
         let (running, stopped) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name(name.to_owned())

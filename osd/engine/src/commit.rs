@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use pando_proto::PgId;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use prometheus::Histogram;
+use smart_default::SmartDefault;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::full_disk::FullDisk;
@@ -30,6 +31,7 @@ use self::in_place::LoneCommits;
 use self::packers::{Packed, Packers};
 use super::read_pool::ReadCounter;
 use super::{Engine, EngineError, SAVED_MAP_PG, Transaction};
+use crate::Result;
 
 mod full_disk;
 mod in_place;
@@ -63,22 +65,20 @@ pub enum CommitError {
 }
 
 /// Limits of the queue.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, SmartDefault)]
 pub struct Limits {
     /// Transactions of one commit.
+    #[default(4096)]
     pub batch_transactions: usize,
     /// Bytes of one commit. A single larger transaction has its own commit.
+    #[default(32 << 20)]
     pub batch_bytes: usize,
     /// Waiting transactions from which on [`GroupCommit::ready`] waits.
+    #[default(8192)]
     pub queue_transactions: usize,
     /// Waiting bytes from which on [`GroupCommit::ready`] waits.
+    #[default(64 << 20)]
     pub queue_bytes: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self { batch_transactions: 4096, batch_bytes: 32 << 20, queue_transactions: 8192, queue_bytes: 64 << 20 }
-    }
 }
 
 /// `submit` refuses transactions only at this multiple of the queue's limits, so that all callers that have passed
@@ -220,7 +220,7 @@ impl GroupCommit {
     ///
     /// # Errors
     /// [`EngineError::Io`] if the thread cannot be started.
-    pub fn threaded(engine: Arc<dyn Engine>, limits: Limits, reads: ReadCounter) -> Result<Self, EngineError> {
+    pub fn threaded(engine: Arc<dyn Engine>, limits: Limits, reads: ReadCounter) -> Result<Self> {
         let group = GroupState::new(limits, reads);
         let (outcomes, to_hand_out) = mpsc::unbounded_channel();
         pando_rpc::spawn(run::deliver_outcomes(to_hand_out));
@@ -282,10 +282,8 @@ impl GroupCommit {
     pub async fn ready(&self) -> Result<(), CommitError> {
         let group = &self.handle.group;
         loop {
+            // The future exists before the check, so that no wakeup is missed.
             let room = group.room.notified();
-            tokio::pin!(room);
-            // The notification is enabled before the check, so that no wakeup is missed.
-            room.as_mut().enable();
             {
                 let queue = group.lock();
                 refuse(&queue)?;
@@ -304,8 +302,6 @@ impl GroupCommit {
         self.handle.close();
         loop {
             let ended = self.handle.group.room.notified();
-            tokio::pin!(ended);
-            ended.as_mut().enable();
             if self.handle.group.lock().ended {
                 return;
             }

@@ -8,16 +8,18 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::mem::DropGuard;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use pando_rpc::directory::{create_data_directory, sync as sync_directory};
 use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use uuid::Uuid;
 
 use super::{EngineError, EngineKind};
+use crate::Result;
 
 /// The newest format that this program reads, and the one that it writes.
 ///
@@ -106,39 +108,15 @@ impl DirectoryError {
 struct Superblock {
     format: u32,
     engine: String,
-    #[serde(with = "text")]
+    #[serde(deserialize_with = "parse_uuid")]
     uuid: Uuid,
-    #[serde(with = "optional_text", default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "parse_uuid", default, skip_serializing_if = "Option::is_none")]
     cluster: Option<Uuid>,
 }
 
-mod text {
-    use serde::{Deserialize, Deserializer, Serializer, de::Error};
-    use uuid::Uuid;
-
-    pub(super) fn serialize<S: Serializer>(uuid: &Uuid, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(uuid)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Uuid, D::Error> {
-        Uuid::parse_str(&String::deserialize(from)?).map_err(D::Error::custom)
-    }
-}
-
-mod optional_text {
-    use serde::{Deserializer, Serializer};
-    use uuid::Uuid;
-
-    pub(super) fn serialize<S: Serializer>(uuid: &Option<Uuid>, out: S) -> Result<S::Ok, S::Error> {
-        match uuid {
-            Some(uuid) => out.collect_str(uuid),
-            None => out.serialize_none(),
-        }
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Uuid>, D::Error> {
-        super::text::deserialize(from).map(Some)
-    }
+/// Reads a uuid, also an optional one, and names its fault without a further preamble.
+fn parse_uuid<'de, D: Deserializer<'de>, T: From<Uuid>>(from: D) -> Result<T, D::Error> {
+    Uuid::parse_str(&String::deserialize(from)?).map(T::from).map_err(serde::de::Error::custom)
 }
 
 /// The format number, which is readable whatever else a newer superblock contains.
@@ -153,7 +131,7 @@ pub struct Directory {
     path: PathBuf,
     superblock: Mutex<Superblock>,
     /// The lock file; `None` for an engine in memory.
-    locked: Option<HeldLock>,
+    locked: Option<DropGuard<File, fn(File)>>,
 }
 
 impl Directory {
@@ -173,7 +151,8 @@ impl Directory {
         }
         let lock = File::options().create(true).truncate(false).write(true).open(dir.join(LOCK)).map_err(io)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|e| io(e.into()))?;
-        let lock = HeldLock(lock);
+        // A process that another thread is starting has a copy of the descriptor, which would keep the lock.
+        let lock = DropGuard::new(lock, (|file| _ = flock(&file, FlockOperation::Unlock)) as fn(File));
         // The superblock is read again under the lock, because another process may just have written it.
         let superblock = match read_superblock(dir)? {
             Some(found) => upgrade(dir, check(dir, found, engine, cluster)?).map_err(io)?,
@@ -238,17 +217,6 @@ impl Directory {
     }
 }
 
-/// A file that this process has locked.
-#[derive(Debug)]
-struct HeldLock(File);
-
-impl Drop for HeldLock {
-    fn drop(&mut self) {
-        // A process that another thread is starting has a copy of the descriptor, which would keep the lock.
-        let _ = flock(&self.0, FlockOperation::Unlock);
-    }
-}
-
 fn check(
     dir: &Path,
     found: Superblock,
@@ -289,11 +257,8 @@ pub fn has_superblock(dir: &Path) -> bool {
 fn read_superblock(dir: &Path) -> Result<Option<Superblock>, DirectoryError> {
     let path = dir.join(SUPERBLOCK);
     let damaged = |why: String| DirectoryError::Damaged { dir: dir.to_owned(), why };
-    let length = match fs::metadata(&path) {
-        Ok(metadata) => metadata.len(),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(e) => return Err(DirectoryError::from_io(dir, &e)),
-    };
+    let found = if_present(fs::metadata(&path)).map_err(|e| DirectoryError::from_io(dir, &e))?;
+    let Some(length) = found.map(|metadata| metadata.len()) else { return Ok(None) };
     if length > MAX_SUPERBLOCK_BYTES {
         return Err(damaged(format!("{length} bytes long")));
     }
@@ -339,14 +304,12 @@ pub(super) fn allocated_bytes(metadata: &fs::Metadata) -> u64 {
 }
 
 /// Returns the bytes that all files below a directory take on the disk. Files that disappear meanwhile do not count.
-pub(crate) fn bytes_below(dir: &Path) -> Result<u64, EngineError> {
+pub(crate) fn bytes_below(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
     let mut open = vec![dir.to_owned()];
     while let Some(dir) = open.pop() {
-        let entries = match std::fs::read_dir(&dir) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
-            entries => entries.map_err(|e| EngineError::Io(e.to_string()))?,
-        };
+        let entries = if_present(fs::read_dir(&dir)).map_err(|e| EngineError::Io(e.to_string()))?;
+        let Some(entries) = entries else { continue };
         for entry in entries {
             let entry = entry.map_err(|e| EngineError::Io(e.to_string()))?;
             let Ok(metadata) = entry.metadata() else { continue };
@@ -359,6 +322,11 @@ pub(crate) fn bytes_below(dir: &Path) -> Result<u64, EngineError> {
     Ok(bytes)
 }
 
+/// Returns `None` if the file or the directory does not exist.
+pub(crate) fn if_present<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    outcome.map(Some).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(None) } else { Err(error) })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -367,7 +335,7 @@ mod tests {
     fn a_copy_of_the_descriptor_does_not_keep_the_lock() {
         let dir = tempfile::tempdir().unwrap();
         let directory = Directory::open(dir.path(), EngineKind::Fjall, None).unwrap();
-        let _inherited = directory.locked.as_ref().unwrap().0.try_clone().unwrap();
+        let _inherited = directory.locked.as_ref().unwrap().try_clone().unwrap();
         drop(directory);
         Directory::open(dir.path(), EngineKind::Fjall, None).unwrap();
     }

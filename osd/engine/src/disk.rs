@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use rustix::fs::statvfs;
 use rustix::process::{getegid, geteuid};
 
-use crate::{EngineError, Usage};
+use crate::{EngineError, Result, Usage};
 
 /// Unit of the limits in quotactl(2).
 const QUOTA_BLOCK_BYTES: u64 = 1024;
@@ -66,7 +66,7 @@ pub fn disk_id(path: &Path) -> u64 {
 }
 
 /// Returns the space of the file system that contains `path`. A quota makes the disk smaller.
-pub(crate) fn disk_usage(path: &Path) -> Result<Usage, EngineError> {
+pub(crate) fn disk_usage(path: &Path) -> Result<Usage> {
     let stat = statvfs(path).map_err(|e| EngineError::Io(e.to_string()))?;
     let mut total_bytes = stat.f_blocks.saturating_mul(stat.f_frsize);
     let mut free_bytes = stat.f_bavail.saturating_mul(stat.f_frsize);

@@ -57,6 +57,7 @@ use super::{
     Breakdown, Compression, DirectoryError, Engine, EngineError, EngineOptions, ObjectKey, PackedPages, ReadScope,
     Transaction, Usage, ViewReader,
 };
+use crate::Result;
 use crate::background::BackgroundThread;
 use crate::view::KeyRange;
 
@@ -88,7 +89,7 @@ impl FjallEngine {
     ///
     /// # Errors
     /// [`DirectoryError::DamagedStore`] for a damaged log, and all errors of [`Tree::open`].
-    pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, EngineError> {
+    pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self> {
         let tree_dir = dir.join("fjall");
         let name_damage = |error| match error {
             EngineError::Corrupt { what } => {
@@ -144,13 +145,7 @@ impl FjallEngine {
     }
 
     /// Passes one state of these bytes of an object to `read`.
-    fn with_object(
-        &self,
-        pg: PgId,
-        object: ObjectKey,
-        bytes: Range<u64>,
-        read: &mut ViewReader<'_>,
-    ) -> Result<(), EngineError> {
+    fn with_object(&self, pg: PgId, object: ObjectKey, bytes: Range<u64>, read: &mut ViewReader<'_>) -> Result<()> {
         // No other header has a key between these two.
         let header = format::object_key(pg, object);
         let after_header = format::block_key(pg, object, 0);
@@ -164,7 +159,7 @@ impl FjallEngine {
 }
 
 impl Engine for FjallEngine {
-    fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
+    fn commit(&self, transactions: &[Transaction]) -> Result<()> {
         let mut packed = Vec::new();
         if self.buffered.compression.is_on() {
             transactions.iter().try_for_each(Transaction::check)?;
@@ -177,7 +172,7 @@ impl Engine for FjallEngine {
         Some(self.buffered.compression.clone())
     }
 
-    fn commit_packed(&self, transactions: &[Transaction], packed: &[PackedPages]) -> Result<(), EngineError> {
+    fn commit_packed(&self, transactions: &[Transaction], packed: &[PackedPages]) -> Result<()> {
         let mut writer = self.writer.lock().map_err(|_| EngineError::Io("an earlier commit panicked".to_owned()))?;
         self.buffered.check()?;
 
@@ -203,7 +198,7 @@ impl Engine for FjallEngine {
         outcome
     }
 
-    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>> {
         let full = format::record_key(pg, key);
         let pending = self.buffered.pending().get(Space::Records, &full).cloned();
         let sealed = match pending {
@@ -220,7 +215,7 @@ impl Engine for FjallEngine {
         sealed.map(|sealed| format::unseal(Space::Records, &full, &sealed)).transpose()
     }
 
-    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<()> {
         match scope {
             ReadScope::Records { pg, start, end, cuts_bodies } => {
                 let (start, end) = format::record_range(pg, start, end);
@@ -247,11 +242,11 @@ impl Engine for FjallEngine {
         }
     }
 
-    fn held_bytes(&self) -> Result<u64, EngineError> {
+    fn held_bytes(&self) -> Result<u64> {
         Ok(self.buffered.tree.held_bytes()? + self.buffered.segments.held_bytes()?.all)
     }
 
-    fn breakdown(&self) -> Result<Breakdown, EngineError> {
+    fn breakdown(&self) -> Result<Breakdown> {
         // The tree of an older format has objects too.
         let object_bytes = if self.has_blocks { None } else { Some(self.buffered.segments.held_bytes()?.of_objects) };
         let saved_bytes =
@@ -259,7 +254,7 @@ impl Engine for FjallEngine {
         Ok(Breakdown { object_bytes, saved_bytes })
     }
 
-    fn usage(&self) -> Result<Usage, EngineError> {
+    fn usage(&self) -> Result<Usage> {
         let usage = self.buffered.tree.usage()?;
         // Pending changes still have to be written into fjall's journal, and then into a table.
         let pending = self.buffered.pending().bytes() as u64;

@@ -7,6 +7,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use pando_proto::{Ino, PgId, PoolId};
 
 use super::{EngineError, ObjectHeader, ObjectKey};
+use crate::Result;
 
 /// Bytes of an object block, fixed in the disk format. The size is a compromise: key, checksum and tree entry of a
 /// block cost 0.3 %, and a change of a few bytes rewrites little.
@@ -106,19 +107,19 @@ pub(crate) fn block_key(pg: PgId, object: ObjectKey, block: u32) -> Vec<u8> {
 }
 
 /// Returns the PG of a full key.
-pub(crate) fn decode_pg(key: &[u8]) -> Result<PgId, EngineError> {
+pub(crate) fn decode_pg(key: &[u8]) -> Result<PgId> {
     key.get(..PG_BYTES).map(|mut pg| pg_from_number(pg.get_u64())).ok_or_else(|| corrupt_key(key))
 }
 
 /// Returns the record key without the PG.
-pub(crate) fn decode_record_key(key: &Bytes) -> Result<Bytes, EngineError> {
+pub(crate) fn decode_record_key(key: &Bytes) -> Result<Bytes> {
     if key.len() < PG_BYTES {
         return Err(corrupt_key(key));
     }
     Ok(key.slice(PG_BYTES..))
 }
 
-pub(crate) fn decode_object_key(key: &[u8]) -> Result<ObjectKey, EngineError> {
+pub(crate) fn decode_object_key(key: &[u8]) -> Result<ObjectKey> {
     if key.len() < OBJECT_BYTES {
         return Err(corrupt_key(key));
     }
@@ -126,7 +127,7 @@ pub(crate) fn decode_object_key(key: &[u8]) -> Result<ObjectKey, EngineError> {
     Ok(ObjectKey { ino: Ino(rest.get_u64()), index: rest.get_u64() })
 }
 
-pub(crate) fn decode_block_number(key: &[u8]) -> Result<u32, EngineError> {
+pub(crate) fn decode_block_number(key: &[u8]) -> Result<u32> {
     if key.len() != OBJECT_BYTES + 4 {
         return Err(corrupt_key(key));
     }
@@ -143,7 +144,7 @@ pub(crate) fn encode_header(header: &ObjectHeader) -> [u8; HEADER_BYTES] {
     bytes
 }
 
-pub(crate) fn decode_header(key: &[u8], mut bytes: &[u8]) -> Result<ObjectHeader, EngineError> {
+pub(crate) fn decode_header(key: &[u8], mut bytes: &[u8]) -> Result<ObjectHeader> {
     if bytes.len() != HEADER_BYTES {
         return Err(corrupt(Space::Headers, key));
     }
@@ -181,7 +182,7 @@ pub(crate) fn sealed_len(value: &[u8]) -> u32 {
 }
 
 /// Returns the bytes of a stored value, if they were sealed under this key.
-pub(crate) fn unseal(space: Space, key: &[u8], sealed: &Bytes) -> Result<Bytes, EngineError> {
+pub(crate) fn unseal(space: Space, key: &[u8], sealed: &Bytes) -> Result<Bytes> {
     let Some(mut crc) = sealed.get(..SEAL_BYTES) else {
         return Err(corrupt(space, key));
     };

@@ -37,7 +37,6 @@ mod slate;
 mod stage;
 mod view;
 
-use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -45,6 +44,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pando_proto::{PgId, PoolId};
+use smart_default::SmartDefault;
 
 pub use self::fjall::PAGE_BYTES;
 pub use commit::{CommitError, GroupCommit};
@@ -133,6 +133,9 @@ pub struct Breakdown {
     pub saved_bytes: u64,
 }
 
+/// A result whose error is usually an [`EngineError`].
+pub type Result<T, E = EngineError> = std::result::Result<T, E>;
+
 /// Error of an engine.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EngineError {
@@ -170,11 +173,11 @@ pub trait Engine: Send + Sync + 'static {
     /// [`EngineError::Invalid`], and [`EngineError::Corrupt`] if a transaction builds on a damaged block: nothing was
     /// done. [`EngineError::Full`]: the next commit has to be the same one. After any other error, the content of the
     /// disk is unknown until the engine is opened again.
-    fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError>;
+    fn commit(&self, transactions: &[Transaction]) -> Result<()>;
 
     /// Commits as [`commit`](Self::commit) does, with writes that another thread has compressed. No other write is
     /// compressed.
-    fn commit_packed(&self, transactions: &[Transaction], _packed: &[PackedPages]) -> Result<(), EngineError> {
+    fn commit_packed(&self, transactions: &[Transaction], _packed: &[PackedPages]) -> Result<()> {
         self.commit(transactions)
     }
 
@@ -184,21 +187,14 @@ pub trait Engine: Send + Sync + 'static {
     }
 
     /// Returns a record. This read is the most frequent one, and an engine can answer it without the cost of a view.
-    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>>;
 
     /// Calls `read` once with one state of the store, and returns its outcome. The view is valid only for `scope`.
-    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError>;
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<()>;
 
     /// Returns records with `start <= key < end`; an empty `end` means the end of the PG. The page has at most `limit`
     /// records and about `max_bytes`, but at least one record if there is any.
-    fn scan(
-        &self,
-        pg: PgId,
-        start: &[u8],
-        end: &[u8],
-        limit: usize,
-        max_bytes: usize,
-    ) -> Result<ScanPage, EngineError> {
+    fn scan(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize, max_bytes: usize) -> Result<ScanPage> {
         read_view(self, ReadScope::Records { pg, start, end, cuts_bodies: false }, |view| {
             view::scan(view, pg, start, end, limit, max_bytes, false)
         })
@@ -206,67 +202,55 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Does the same as [`scan`](Self::scan), but cuts the bodies of small files after
     /// [`BODY_HEAD_BYTES`](pando_osd_core::keys::BODY_HEAD_BYTES).
-    fn scan_heads(
-        &self,
-        pg: PgId,
-        start: &[u8],
-        end: &[u8],
-        limit: usize,
-        max_bytes: usize,
-    ) -> Result<ScanPage, EngineError> {
+    fn scan_heads(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize, max_bytes: usize) -> Result<ScanPage> {
         read_view(self, ReadScope::Records { pg, start, end, cuts_bodies: true }, |view| {
             view::scan(view, pg, start, end, limit, max_bytes, true)
         })
     }
 
     /// Returns the first `limit` keys of a range of records, but at least one if there is any. Damaged values do no harm.
-    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>, EngineError> {
+    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>> {
         let scope = ReadScope::Records { pg, start, end, cuts_bodies: true };
         read_view(self, scope, |view| view.record_keys(pg, start, end, limit))
     }
 
     /// Returns the header of an object, also if it is a tombstone.
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
+    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>> {
         read_view(self, ReadScope::Header { pg, object }, |view| view.header(pg, object))
     }
 
     /// Returns the bytes `[offset, offset + length)`, up to the object's size. Holes are zeros. The read verifies the
     /// CRC32C of each block.
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
+    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes> {
         read_view(self, ReadScope::Data { pg, object, offset, length }, |view| view.read(pg, object, offset, length))
     }
 
     /// Returns the number of bytes that are stored for an object.
-    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
+    fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64> {
         read_view(self, ReadScope::BlockLengths { pg, object }, |view| view::stored_bytes(view, pg, object))
     }
 
     /// Returns at most `limit` objects after `after`, in order, including tombstones.
-    fn list_objects(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
+    fn list_objects(&self, pg: PgId, after: Option<ObjectKey>, limit: usize) -> Result<Vec<(ObjectKey, ObjectHeader)>> {
         read_view(self, ReadScope::Headers { pg }, |view| view.headers(pg, after, limit))
     }
 
     /// Returns the PGs that have any content.
-    fn pgs(&self) -> Result<Vec<PgId>, EngineError> {
+    fn pgs(&self) -> Result<Vec<PgId>> {
         read_view(self, ReadScope::Pgs, view::pgs)
     }
 
     /// Returns the space of the disk.
-    fn usage(&self) -> Result<Usage, EngineError>;
+    fn usage(&self) -> Result<Usage>;
 
     /// Returns the bytes that the stored data take on the disk. The call may take long.
     ///
     /// # Errors
     /// As [`usage`](Self::usage).
-    fn held_bytes(&self) -> Result<u64, EngineError>;
+    fn held_bytes(&self) -> Result<u64>;
 
     /// Returns details of [`held_bytes`](Self::held_bytes).
-    fn breakdown(&self) -> Result<Breakdown, EngineError> {
+    fn breakdown(&self) -> Result<Breakdown> {
         Ok(Breakdown::default())
     }
 
@@ -291,8 +275,8 @@ pub trait Engine: Send + Sync + 'static {
 fn read_view<T>(
     engine: &(impl Engine + ?Sized),
     scope: ReadScope<'_>,
-    read: impl Fn(&dyn View) -> Result<T, EngineError>,
-) -> Result<T, EngineError> {
+    read: impl Fn(&dyn View) -> Result<T>,
+) -> Result<T> {
     // A method of a trait object cannot be generic over the result, so the closure stores it here.
     let mut result = None;
     engine.with_view(scope, &mut |view| {
@@ -303,7 +287,8 @@ fn read_view<T>(
 }
 
 /// Kind of storage engine.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum EngineKind {
     /// An LSM tree with a write-ahead log, and object data in segment files: [`fjall::FjallEngine`].
     #[default]
@@ -314,57 +299,34 @@ pub enum EngineKind {
     Memory,
 }
 
-impl fmt::Display for EngineKind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Self::Fjall => "fjall",
-            Self::File => "file",
-            Self::Memory => "memory",
-        })
-    }
-}
-
 impl FromStr for EngineKind {
     type Err = EngineError;
 
-    fn from_str(name: &str) -> Result<Self, EngineError> {
-        match name {
-            "fjall" => Ok(Self::Fjall),
-            "file" => Ok(Self::File),
-            "memory" => Ok(Self::Memory),
-            other => Err(EngineError::Invalid(format!("engine `{other}`: there are `fjall`, `file` and `memory`"))),
-        }
+    fn from_str(name: &str) -> Result<Self> {
+        let unknown = || EngineError::Invalid(format!("engine `{name}`: there are `fjall`, `file` and `memory`"));
+        [Self::Fjall, Self::File, Self::Memory].into_iter().find(|kind| kind.to_string() == name).ok_or_else(unknown)
     }
 }
 
 /// Options for opening an engine. The defaults suit a small machine.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, SmartDefault)]
 pub struct EngineOptions {
     /// The cluster that the directory must belong to, if it belongs to one already.
     pub cluster: Option<[u8; 16]>,
     /// Bytes of the cache for data that was read from disk.
+    #[default(64 << 20)]
     pub cache_bytes: u64,
     /// Bytes of new writes that fjall keeps in memory, for each of its three keyspaces, before it writes a table.
+    #[default(32 << 20)]
     pub memtable_bytes: u64,
     /// Bytes from which on a memory engine is full.
+    #[default(1 << 30)]
     pub memory_bytes: u64,
     /// Logged changes are written into the tree when no commit came for this time.
+    #[default(Duration::from_secs(1))]
     pub idle_flush_delay: Duration,
     /// The switch for the compression of the default engine.
     pub compression: Compression,
-}
-
-impl Default for EngineOptions {
-    fn default() -> Self {
-        Self {
-            cluster: None,
-            cache_bytes: 64 << 20,
-            memtable_bytes: 32 << 20,
-            memory_bytes: 1 << 30,
-            idle_flush_delay: Duration::from_secs(1),
-            compression: Compression::default(),
-        }
-    }
 }
 
 /// Opens the engine of a data directory, which is created if it does not exist. The [`Directory`] holds the lock of the
@@ -372,18 +334,14 @@ impl Default for EngineOptions {
 ///
 /// # Errors
 /// [`EngineError::Directory`] says what is wrong with the directory, and what to do.
-pub fn open(
-    kind: EngineKind,
-    dir: &Path,
-    options: &EngineOptions,
-) -> Result<(Arc<dyn Engine>, Directory), EngineError> {
+pub fn open(kind: EngineKind, dir: &Path, options: &EngineOptions) -> Result<(Arc<dyn Engine>, Directory)> {
     if kind == EngineKind::Memory {
         return Ok((Arc::new(memory::MemoryEngine::new(options.memory_bytes)), Directory::in_memory()));
     }
     let directory = Directory::open(dir, kind, options.cluster)?;
     let path = directory.path().to_owned();
     let options = options.clone();
-    let open = move || -> Result<Box<dyn Engine>, EngineError> {
+    let open = move || -> Result<Box<dyn Engine>> {
         Ok(match kind {
             EngineKind::Fjall => Box::new(self::fjall::FjallEngine::open(&path, &options)?),
             EngineKind::File => Box::new(file::FileEngine::open(&path, &options)?),

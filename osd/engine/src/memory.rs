@@ -13,6 +13,7 @@ use super::format::{self, Space, seal};
 use super::stage::stage;
 use super::view::{KeyRange, KeyValues, KvView, View, Visitor};
 use super::{Change, Engine, EngineError, ObjectKey, ReadScope, Transaction, Usage, ViewReader};
+use crate::Result;
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -111,15 +112,11 @@ impl StoredValues {
 }
 
 impl KeyValues for &StoredValues {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
         Ok(self.spaces[space.index()].get(key).cloned())
     }
 
-    fn range(
-        &self,
-        KeyRange { space, start, end }: KeyRange<'_>,
-        visit: Visitor<'_, Bytes>,
-    ) -> Result<(), EngineError> {
+    fn range(&self, KeyRange { space, start, end }: KeyRange<'_>, visit: Visitor<'_, Bytes>) -> Result<()> {
         if end.is_some_and(|end| end <= start) {
             return Ok(());
         }
@@ -134,7 +131,7 @@ impl KeyValues for &StoredValues {
 }
 
 impl Engine for MemoryEngine {
-    fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
+    fn commit(&self, transactions: &[Transaction]) -> Result<()> {
         let mut state = self.write();
         if let Some(error) = state.fail.take() {
             return Err(error);
@@ -147,19 +144,19 @@ impl Engine for MemoryEngine {
         Ok(())
     }
 
-    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>> {
         self.with(|view| view.record(pg, key))
     }
 
-    fn with_view(&self, _: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+    fn with_view(&self, _: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<()> {
         self.with(|view| read(view))
     }
 
-    fn held_bytes(&self) -> Result<u64, EngineError> {
+    fn held_bytes(&self) -> Result<u64> {
         Ok(self.with(|view| view.0.used))
     }
 
-    fn usage(&self) -> Result<Usage, EngineError> {
+    fn usage(&self) -> Result<Usage> {
         let used_bytes = self.with(|view| view.0.used) + self.occupied.load(Ordering::Relaxed);
         Ok(Usage { total_bytes: self.capacity, used_bytes: used_bytes.min(self.capacity), needed_bytes: 0 })
     }

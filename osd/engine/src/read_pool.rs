@@ -13,6 +13,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::{Engine, EngineError};
+use crate::Result;
 
 /// Reads that wait or run, for all threads together. Further reads wait in order.
 const MAX_QUEUED: usize = 1024;
@@ -123,7 +124,7 @@ impl ReadPool {
     ///
     /// # Errors
     /// [`EngineError::Io`] if the thread cannot be started.
-    pub fn threaded(engine: &Arc<dyn Engine>, max_threads: usize) -> Result<Self, EngineError> {
+    pub fn threaded(engine: &Arc<dyn Engine>, max_threads: usize) -> Result<Self> {
         let queue = Arc::new(JobQueue {
             jobs: Mutex::new(Jobs { engine: Some(Arc::clone(engine)), ..Jobs::default() }),
             max_threads: max_threads.max(1),
@@ -147,10 +148,10 @@ impl ReadPool {
     ///
     /// # Errors
     /// Those of `read`; [`EngineError::Io`] if it panicked or the pool is closed.
-    pub async fn run<T, F>(&self, read: F) -> Result<T, EngineError>
+    pub async fn run<T, F>(&self, read: F) -> Result<T>
     where
         T: Send + 'static,
-        F: FnOnce(&dyn Engine) -> Result<T, EngineError> + Send + 'static,
+        F: FnOnce(&dyn Engine) -> Result<T> + Send + 'static,
     {
         match &*self.0 {
             Executor::Inline(engine) => read(&**engine),
@@ -163,7 +164,7 @@ impl ReadPool {
     ///
     /// # Errors
     /// [`EngineError::Io`] if a read panicked or the pool is closed.
-    pub async fn run_each<I, T, F>(&self, items: Vec<I>, read: F) -> Result<Vec<T>, EngineError>
+    pub async fn run_each<I, T, F>(&self, items: Vec<I>, read: F) -> Result<Vec<T>>
     where
         I: Send + 'static,
         T: Send + 'static,
@@ -236,8 +237,6 @@ impl ReadPool {
         queue.close();
         loop {
             let ended = queue.ended.notified();
-            tokio::pin!(ended);
-            ended.as_mut().enable();
             if queue.lock().threads == 0 {
                 return;
             }
@@ -250,7 +249,7 @@ impl ReadPool {
 async fn submit<T: Send + 'static>(
     queue: &Arc<JobQueue>,
     read: impl FnOnce(&dyn Engine) -> T + Send + 'static,
-) -> Result<oneshot::Receiver<T>, EngineError> {
+) -> Result<oneshot::Receiver<T>> {
     let closed = || EngineError::Io("the read pool is closed".to_owned());
     let place = Arc::clone(&queue.room).acquire_owned().await.map_err(|_| closed())?;
     queue.started.fetch_add(1, Ordering::Relaxed);
@@ -269,7 +268,7 @@ async fn submit<T: Send + 'static>(
     Ok(receiver)
 }
 
-async fn outcome<T>(receiver: oneshot::Receiver<T>) -> Result<T, EngineError> {
+async fn outcome<T>(receiver: oneshot::Receiver<T>) -> Result<T> {
     receiver.await.map_err(|_| EngineError::Io("the storage engine panicked in a read".to_owned()))
 }
 

@@ -17,6 +17,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use super::{
     Breakdown, Compression, DirectoryError, Engine, EngineError, PackedPages, ReadScope, Transaction, Usage, ViewReader,
 };
+use crate::Result;
 use crate::background::BackgroundThread;
 
 /// A disk counts as not full if more than this part of it is free.
@@ -33,7 +34,7 @@ const FIRST_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const SLOW_OPENING: Duration = Duration::from_secs(1);
 const REST_FACTOR: u32 = 3;
 
-type Open = Box<dyn Fn() -> Result<Box<dyn Engine>, EngineError> + Send + Sync>;
+type Open = Box<dyn Fn() -> Result<Box<dyn Engine>> + Send + Sync>;
 
 /// See the [module](self).
 pub(super) struct ReopeningEngine {
@@ -65,7 +66,7 @@ struct LastCommits {
 }
 
 impl ReopeningEngine {
-    pub fn new(open: Open) -> Result<Self, EngineError> {
+    pub fn new(open: Open) -> Result<Self> {
         let engine = open()?;
         let compression = engine.compression();
         let slot = Arc::new(EngineSlot { engine: RwLock::new(Some(engine)), commits: Mutex::default(), open });
@@ -75,7 +76,7 @@ impl ReopeningEngine {
         Ok(Self { _thread: thread, slot, compression })
     }
 
-    fn with<T>(&self, call: impl FnOnce(&dyn Engine) -> Result<T, EngineError>) -> Result<T, EngineError> {
+    fn with<T>(&self, call: impl FnOnce(&dyn Engine) -> Result<T>) -> Result<T> {
         self.slot.read().as_deref().map_or(Err(EngineError::Closed), call)
     }
 }
@@ -101,7 +102,7 @@ impl EngineSlot {
         self.read().as_deref().is_some_and(|engine| engine.needs_reopening() && engine.usage().is_ok_and(has_space))
     }
 
-    fn reopen(&self) -> Result<(), EngineError> {
+    fn reopen(&self) -> Result<()> {
         let mut engine = self.engine.write();
         // The old handle holds the lock of the store.
         *engine = None;
@@ -149,7 +150,7 @@ fn run(slot: &EngineSlot, stopped: &mpsc::Receiver<()>) {
 }
 
 impl ReopeningEngine {
-    fn commit_with(&self, commit: impl FnOnce(&dyn Engine) -> Result<(), EngineError>) -> Result<(), EngineError> {
+    fn commit_with(&self, commit: impl FnOnce(&dyn Engine) -> Result<()>) -> Result<()> {
         let mut commits = self.slot.lock_commits();
         // This commit repeats one that has found the disk full. The failed write may have closed the store.
         if commits.is_full && self.slot.should_reopen() {
@@ -173,11 +174,11 @@ impl ReopeningEngine {
 }
 
 impl Engine for ReopeningEngine {
-    fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
+    fn commit(&self, transactions: &[Transaction]) -> Result<()> {
         self.commit_with(|engine| engine.commit(transactions))
     }
 
-    fn commit_packed(&self, transactions: &[Transaction], packed: &[PackedPages]) -> Result<(), EngineError> {
+    fn commit_packed(&self, transactions: &[Transaction], packed: &[PackedPages]) -> Result<()> {
         self.commit_with(|engine| engine.commit_packed(transactions, packed))
     }
 
@@ -185,23 +186,23 @@ impl Engine for ReopeningEngine {
         self.compression.clone()
     }
 
-    fn breakdown(&self) -> Result<Breakdown, EngineError> {
+    fn breakdown(&self) -> Result<Breakdown> {
         self.with(|engine| engine.breakdown())
     }
 
-    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>> {
         self.with(|engine| engine.get(pg, key))
     }
 
-    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<()> {
         self.with(|engine| engine.with_view(scope, read))
     }
 
-    fn held_bytes(&self) -> Result<u64, EngineError> {
+    fn held_bytes(&self) -> Result<u64> {
         self.with(|engine| engine.held_bytes())
     }
 
-    fn usage(&self) -> Result<Usage, EngineError> {
+    fn usage(&self) -> Result<Usage> {
         self.with(|engine| engine.usage())
     }
 

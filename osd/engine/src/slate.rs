@@ -34,6 +34,7 @@ use super::format::{self, MAX_OBJECT_BYTES, MAX_READ_BYTES, Space};
 use super::stage::stage;
 use super::view::{KeyRange, KeyValues, KvView, View, Visitor};
 use super::{Engine, EngineError, ObjectKey, ReadScope, Transaction, Usage, ViewReader};
+use crate::Result;
 
 /// First byte of the key of a block's length.
 const LENGTHS: u8 = b'l';
@@ -115,12 +116,7 @@ fn settings(poll_interval: Duration, compresses: bool) -> Settings {
 
 impl SlateEngine {
     /// Opens or creates a database, and fences its earlier writers. The database runs on the current runtime.
-    pub async fn open(
-        store: Arc<dyn ObjectStore>,
-        path: Path,
-        compresses: bool,
-        closed: Shutdown,
-    ) -> Result<Self, EngineError> {
+    pub async fn open(store: Arc<dyn ObjectStore>, path: Path, compresses: bool, closed: Shutdown) -> Result<Self> {
         Self::open_with(store, path, closed, settings(POLL_INTERVAL, compresses), IDLE_TIME).await
     }
 
@@ -130,7 +126,7 @@ impl SlateEngine {
         closed: Shutdown,
         settings: Settings,
         idle_time: Duration,
-    ) -> Result<Self, EngineError> {
+    ) -> Result<Self> {
         let clock = Arc::new(DatabaseClock::read(&store, &path).await.map_err(engine_error)?);
         let admin = Admin::builder(path.clone(), Arc::clone(&store)).with_system_clock(clock.clone()).build();
         let cache_id = uuid::Uuid::new_v4().as_u64_pair().0;
@@ -154,7 +150,7 @@ impl SlateEngine {
         })
     }
 
-    fn block_on<T>(&self, call: impl Future<Output = Result<T, slatedb::Error>>) -> Result<T, EngineError> {
+    fn block_on<T>(&self, call: impl Future<Output = Result<T, slatedb::Error>>) -> Result<T> {
         self.runtime.block_on(async {
             tokio::select! {
                 biased;
@@ -198,7 +194,7 @@ struct Snapshot<'a> {
 
 impl Snapshot<'_> {
     /// Fetches all blocks for a read with one scan, instead of one request for each block.
-    fn fetch_blocks(&mut self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<(), EngineError> {
+    fn fetch_blocks(&mut self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<()> {
         let key = |offset: u64| format::block_key(pg, object, format::block_of(offset.min(MAX_OBJECT_BYTES)));
         let mut last = offset.saturating_add(length.clamp(1, MAX_READ_BYTES) - 1);
         if last - last % PREFETCH_BYTES >= offset {
@@ -215,7 +211,7 @@ impl Snapshot<'_> {
         Ok(())
     }
 
-    fn scan(&self, first: u8, start: &[u8], end: Option<&[u8]>, visit: Visitor<'_, Bytes>) -> Result<(), EngineError> {
+    fn scan(&self, first: u8, start: &[u8], end: Option<&[u8]>, visit: Visitor<'_, Bytes>) -> Result<()> {
         let range = full_key(first, start)..end.map_or_else(|| full_key(first + 1, &[]), |end| full_key(first, end));
         if range.is_empty() {
             return Ok(());
@@ -233,18 +229,18 @@ impl Snapshot<'_> {
 }
 
 impl KeyValues for Snapshot<'_> {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
         match &self.blocks {
             Some(blocks) if space == Space::Blocks => Ok(blocks.get(key).cloned()),
             _ => self.engine.block_on(self.state.get(full_key(space as u8, key))),
         }
     }
 
-    fn range(&self, keys: KeyRange<'_>, visit: Visitor<'_, Bytes>) -> Result<(), EngineError> {
+    fn range(&self, keys: KeyRange<'_>, visit: Visitor<'_, Bytes>) -> Result<()> {
         self.scan(keys.space as u8, keys.start, keys.end, visit)
     }
 
-    fn lengths(&self, keys: KeyRange<'_>, visit: Visitor<'_, usize>) -> Result<(), EngineError> {
+    fn lengths(&self, keys: KeyRange<'_>, visit: Visitor<'_, usize>) -> Result<()> {
         if keys.space != Space::Blocks {
             return self.range(keys, &mut |key, value| visit(key, value.len()));
         }
@@ -256,7 +252,7 @@ impl KeyValues for Snapshot<'_> {
 }
 
 impl Engine for SlateEngine {
-    fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
+    fn commit(&self, transactions: &[Transaction]) -> Result<()> {
         let _committing = self.committing.lock();
         let mut batch = WriteBatch::new();
         let mut set = |key, value| match value {
@@ -267,10 +263,8 @@ impl Engine for SlateEngine {
         staged.for_each(|space, key, value| {
             set(full_key(space as u8, &key), value.map(|value| format::seal(space, &key, value)));
             if space == Space::Blocks {
-                set(
-                    full_key(LENGTHS, &key),
-                    value.map(|value| format::sealed_len(value).to_le_bytes().to_vec().into()),
-                );
+                let length = value.map(|value| format::sealed_len(value).to_le_bytes().to_vec().into());
+                set(full_key(LENGTHS, &key), length);
             }
         });
         if batch.is_empty() {
@@ -303,11 +297,11 @@ impl Engine for SlateEngine {
         Ok(())
     }
 
-    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>> {
         self.view().record(pg, key)
     }
 
-    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<()> {
         let mut view = self.view();
         if let ReadScope::Data { pg, object, offset, length } = scope {
             view.0.fetch_blocks(pg, object, offset, length)?;
@@ -315,12 +309,12 @@ impl Engine for SlateEngine {
         read(&view)
     }
 
-    fn usage(&self) -> Result<Usage, EngineError> {
+    fn usage(&self) -> Result<Usage> {
         Ok(Usage { total_bytes: u64::MAX, used_bytes: self.held_bytes()?, needed_bytes: 0 })
     }
 
     /// The estimate needs no request, so that the network thread may ask for it.
-    fn held_bytes(&self) -> Result<u64, EngineError> {
+    fn held_bytes(&self) -> Result<u64> {
         let in_tables: u64 = self.db.manifest().all_sst_views().map(|table| table.estimate_size()).sum();
         Ok(in_tables + self.logged_bytes.load(Relaxed) % TABLE_BYTES as u64)
     }

@@ -12,6 +12,7 @@ use pando_proto::PgId;
 use super::format::{self, BLOCK_BYTES, MAX_KEY_BYTES, MAX_OBJECT_BYTES, MAX_VALUE_BYTES, Space};
 use super::view::View;
 use super::{Change, EngineError, ObjectHeader, ObjectKey, Transaction};
+use crate::Result;
 
 /// The final content of everything that a commit changes; `None` means deleted.
 #[derive(Debug, Default)]
@@ -41,7 +42,7 @@ impl Staged {
 }
 
 /// Computes the effect of `transactions` on `view`.
-pub(crate) fn stage(view: &impl View, transactions: &[Transaction]) -> Result<Staged, EngineError> {
+pub(crate) fn stage(view: &impl View, transactions: &[Transaction]) -> Result<Staged> {
     for transaction in transactions {
         transaction.check()?;
     }
@@ -61,7 +62,7 @@ impl Transaction {
     ///
     /// # Errors
     /// [`EngineError::Invalid`].
-    pub fn check(&self) -> Result<(), EngineError> {
+    pub fn check(&self) -> Result<()> {
         self.changes.iter().try_for_each(check)
     }
 
@@ -88,7 +89,7 @@ fn bytes_of(change: &Change) -> usize {
     }
 }
 
-fn check(change: &Change) -> Result<(), EngineError> {
+fn check(change: &Change) -> Result<()> {
     let key = |key: &Bytes| limit("a record key", key.len() as u64, MAX_KEY_BYTES as u64);
     match change {
         Change::Put { key: name, value } => {
@@ -105,7 +106,7 @@ fn check(change: &Change) -> Result<(), EngineError> {
     }
 }
 
-fn limit(what: &str, bytes: u64, most: u64) -> Result<(), EngineError> {
+fn limit(what: &str, bytes: u64, most: u64) -> Result<()> {
     if bytes <= most {
         return Ok(());
     }
@@ -128,7 +129,7 @@ impl<V: View> Stager<'_, V> {
         u64::from(block) * self.view.block_bytes() as u64
     }
 
-    fn apply(&mut self, pg: PgId, change: &Change) -> Result<(), EngineError> {
+    fn apply(&mut self, pg: PgId, change: &Change) -> Result<()> {
         match change {
             Change::Put { key, value } => {
                 self.later_records.push(((pg, key.clone()), Some(value.clone())));
@@ -171,7 +172,7 @@ impl<V: View> Stager<'_, V> {
         }
     }
 
-    fn delete_range(&mut self, pg: PgId, start: &Bytes, end: &Bytes) -> Result<(), EngineError> {
+    fn delete_range(&mut self, pg: PgId, start: &Bytes, end: &Bytes) -> Result<()> {
         if !end.is_empty() && end <= start {
             return Ok(());
         }
@@ -188,7 +189,7 @@ impl<V: View> Stager<'_, V> {
         Ok(())
     }
 
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
+    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>> {
         match self.out.headers.get(&(pg, object)) {
             Some(staged) => Ok(*staged),
             None => self.view.header(pg, object),
@@ -199,7 +200,7 @@ impl<V: View> Stager<'_, V> {
         self.out.headers.insert((pg, object), Some(header));
     }
 
-    fn block(&mut self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>, EngineError> {
+    fn block(&mut self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>> {
         // The block is removed from the result, so that its buffer has one owner and can be changed in place. The
         // caller puts a block back.
         match self.out.blocks.get_mut(&(pg, object, block)) {
@@ -208,7 +209,7 @@ impl<V: View> Stager<'_, V> {
         }
     }
 
-    fn write(&mut self, pg: PgId, object: ObjectKey, offset: u64, data: &Bytes) -> Result<(), EngineError> {
+    fn write(&mut self, pg: PgId, object: ObjectKey, offset: u64, data: &Bytes) -> Result<()> {
         let mut header = self.header(pg, object)?.unwrap_or_default();
         if data.is_empty() {
             self.set_header(pg, object, header);
@@ -235,7 +236,7 @@ impl<V: View> Stager<'_, V> {
         Ok(())
     }
 
-    fn zero(&mut self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<(), EngineError> {
+    fn zero(&mut self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<()> {
         let Some(header) = self.header(pg, object)? else { return Ok(()) };
         let end = header.size.min(offset.saturating_add(length));
         if offset >= end {
@@ -252,14 +253,7 @@ impl<V: View> Stager<'_, V> {
         Ok(())
     }
 
-    fn zero_in_block(
-        &mut self,
-        pg: PgId,
-        object: ObjectKey,
-        block: u32,
-        from: u64,
-        to: u64,
-    ) -> Result<(), EngineError> {
+    fn zero_in_block(&mut self, pg: PgId, object: ObjectKey, block: u32, from: u64, to: u64) -> Result<()> {
         let from = (from - self.block_start(block)) as usize;
         let to = ((to - self.block_start(block)) as usize).min(self.view.block_bytes());
         if from == 0 && to == self.view.block_bytes() {
@@ -275,7 +269,7 @@ impl<V: View> Stager<'_, V> {
         Ok(())
     }
 
-    fn truncate(&mut self, pg: PgId, object: ObjectKey, size: u64) -> Result<(), EngineError> {
+    fn truncate(&mut self, pg: PgId, object: ObjectKey, size: u64) -> Result<()> {
         let mut header = self.header(pg, object)?.unwrap_or_default();
         if size < header.size {
             let first_gone = size.div_ceil(self.view.block_bytes() as u64) as u32;
@@ -291,7 +285,7 @@ impl<V: View> Stager<'_, V> {
     }
 
     /// Frees the blocks from `first` to `last`.
-    fn drop_blocks(&mut self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<(), EngineError> {
+    fn drop_blocks(&mut self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<()> {
         if first > last {
             return Ok(());
         }

@@ -10,6 +10,7 @@ use pando_proto::PgId;
 use super::format::{self, BLOCK_BYTES, MAX_READ_BYTES, Space, block_of, block_start};
 use super::read_pool::note_progress;
 use super::{EngineError, ObjectHeader, ObjectKey, ScanPage};
+use crate::Result;
 
 /// The part of a store that one read uses. An engine copies, locks or fetches only this part for its [`View`].
 #[derive(Clone, Copy, Debug)]
@@ -31,10 +32,10 @@ pub enum ReadScope<'k> {
 }
 
 /// A function that reads from a [`View`].
-pub type ViewReader<'r> = dyn FnMut(&dyn View) -> Result<(), EngineError> + 'r;
+pub type ViewReader<'r> = dyn FnMut(&dyn View) -> Result<()> + 'r;
 
 /// A function that gets a key with its value, or with the length of its value. It returns false to stop.
-pub type Visitor<'a, T> = &'a mut dyn FnMut(Bytes, T) -> Result<bool, EngineError>;
+pub type Visitor<'a, T> = &'a mut dyn FnMut(Bytes, T) -> Result<bool>;
 
 /// The keys `[start, end)` of a space. Without an end, the range reaches to the end of the space.
 #[derive(Clone, Copy, Debug)]
@@ -61,20 +62,14 @@ pub trait View {
     }
 
     /// Returns the value of a record.
-    fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>> {
         let key = format::record_key(pg, key);
         let sealed = self.values().get(Space::Records, &key)?;
         sealed.map(|sealed| format::unseal(Space::Records, &key, &sealed)).transpose()
     }
 
     /// Passes the records of a range to `visit` in order, until it returns false.
-    fn records(
-        &self,
-        pg: PgId,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(Bytes, Bytes) -> bool,
-    ) -> Result<(), EngineError> {
+    fn records(&self, pg: PgId, start: &[u8], end: &[u8], visit: &mut dyn FnMut(Bytes, Bytes) -> bool) -> Result<()> {
         let (start, end) = format::record_range(pg, start, end);
         self.values().range(KeyRange::new(Space::Records, &start, end.as_deref()), &mut |key, sealed| {
             let value = format::unseal(Space::Records, &key, &sealed)?;
@@ -83,7 +78,7 @@ pub trait View {
     }
 
     /// Returns the first `limit` record keys of a range. Values are not read, so that damaged ones can be deleted.
-    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>, EngineError> {
+    fn record_keys(&self, pg: PgId, start: &[u8], end: &[u8], limit: usize) -> Result<Vec<Bytes>> {
         let (start, end) = format::record_range(pg, start, end);
         let mut keys = Vec::new();
         self.values().lengths(KeyRange::new(Space::Records, &start, end.as_deref()), &mut |key, _| {
@@ -94,19 +89,14 @@ pub trait View {
     }
 
     /// Returns the header of an object, also if it is a tombstone.
-    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
+    fn header(&self, pg: PgId, object: ObjectKey) -> Result<Option<ObjectHeader>> {
         let key = format::object_key(pg, object);
         let Some(sealed) = self.values().get(Space::Headers, &key)? else { return Ok(None) };
         format::decode_header(&key, &format::unseal(Space::Headers, &key, &sealed)?).map(Some)
     }
 
     /// Returns at most `limit` objects after `after`, in order.
-    fn headers(
-        &self,
-        pg: PgId,
-        after: Option<ObjectKey>,
-        limit: usize,
-    ) -> Result<Vec<(ObjectKey, ObjectHeader)>, EngineError> {
+    fn headers(&self, pg: PgId, after: Option<ObjectKey>, limit: usize) -> Result<Vec<(ObjectKey, ObjectHeader)>> {
         let start = match after {
             // The smallest key after the object's key: the same one with a zero byte at its end.
             Some(object) => [format::object_key(pg, object), vec![0]].concat(),
@@ -128,13 +118,13 @@ pub trait View {
     }
 
     /// Returns the verified bytes of a block. Bytes that are missing up to [`Self::block_bytes`] are zeros.
-    fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>, EngineError>;
+    fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>>;
 
     /// Returns the numbers and stored lengths of the blocks from `first` to `last`.
-    fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>, EngineError>;
+    fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>>;
 
     /// Returns the first PG from `pg` on that has any content.
-    fn pg_from(&self, pg: PgId) -> Result<Option<PgId>, EngineError> {
+    fn pg_from(&self, pg: PgId) -> Result<Option<PgId>> {
         let mut found = None;
         for space in [Space::Records, Space::Headers] {
             let mut first = None;
@@ -152,14 +142,14 @@ pub trait View {
 
     /// Returns bytes of an object, as [`Engine::read`](crate::Engine::read) does. A view whose blocks do not have
     /// [`BLOCK_BYTES`] replaces this method.
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
+    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes> {
         read_blocks(self, pg, object, offset, length)
     }
 }
 
 /// Ordered keys and sealed values: the part of a [`View`] that an engine on a key-value store has to implement.
 pub trait KeyValues {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>>;
 
     /// Returns a value that is only in the log of the store so far.
     fn get_pending(&self, _space: Space, _key: &[u8]) -> Option<Bytes> {
@@ -167,10 +157,10 @@ pub trait KeyValues {
     }
 
     /// Passes the range to `visit` in order, until it returns false.
-    fn range(&self, keys: KeyRange<'_>, visit: Visitor<'_, Bytes>) -> Result<(), EngineError>;
+    fn range(&self, keys: KeyRange<'_>, visit: Visitor<'_, Bytes>) -> Result<()>;
 
     /// Does the same as [`range`](Self::range), but passes only the lengths of the values.
-    fn lengths(&self, keys: KeyRange<'_>, visit: Visitor<'_, usize>) -> Result<(), EngineError> {
+    fn lengths(&self, keys: KeyRange<'_>, visit: Visitor<'_, usize>) -> Result<()> {
         self.range(keys, &mut |key, value| visit(key, value.len()))
     }
 }
@@ -183,13 +173,13 @@ impl<T: KeyValues> View for KvView<T> {
         &self.0
     }
 
-    fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>, EngineError> {
+    fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>> {
         let key = format::block_key(pg, object, block);
         let sealed = self.0.get(Space::Blocks, &key)?;
         sealed.map(|sealed| format::unseal(Space::Blocks, &key, &sealed)).transpose()
     }
 
-    fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>, EngineError> {
+    fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>> {
         let start = format::block_key(pg, object, first);
         let end = [format::block_key(pg, object, last), vec![0]].concat();
         let mut found = Vec::new();
@@ -213,7 +203,7 @@ pub(crate) fn scan(
     limit: usize,
     max_bytes: usize,
     cuts_bodies: bool,
-) -> Result<ScanPage, EngineError> {
+) -> Result<ScanPage> {
     let mut page = ScanPage::default();
     let limit = limit.max(1);
     let mut bytes = 0;
@@ -241,7 +231,7 @@ pub(crate) fn readable_end(
     object: ObjectKey,
     offset: u64,
     length: u64,
-) -> Result<Option<u64>, EngineError> {
+) -> Result<Option<u64>> {
     let size = view.header(pg, object)?.map_or(0, |header| header.size);
     let end = size.min(offset.saturating_add(length));
     let bytes = end.saturating_sub(offset);
@@ -252,13 +242,7 @@ pub(crate) fn readable_end(
 }
 
 /// Implements [`View::read`] for blocks of [`BLOCK_BYTES`].
-fn read_blocks(
-    view: &(impl View + ?Sized),
-    pg: PgId,
-    object: ObjectKey,
-    offset: u64,
-    length: u64,
-) -> Result<Bytes, EngineError> {
+fn read_blocks(view: &(impl View + ?Sized), pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes> {
     let Some(end) = readable_end(view, pg, object, offset, length)? else { return Ok(Bytes::new()) };
     let length = (end - offset) as usize;
     let mut bytes = BytesMut::new();
@@ -285,13 +269,13 @@ fn stored_part(stored: Option<Bytes>, block: u32, from: u64, to: u64) -> Bytes {
 }
 
 /// See [`super::Engine::stored_bytes`].
-pub(crate) fn stored_bytes(view: &dyn View, pg: PgId, object: ObjectKey) -> Result<u64, EngineError> {
+pub(crate) fn stored_bytes(view: &dyn View, pg: PgId, object: ObjectKey) -> Result<u64> {
     let blocks = view.blocks(pg, object, 0, u32::MAX)?;
     Ok(blocks.iter().map(|(_, length)| u64::from(*length)).sum())
 }
 
 /// See [`super::Engine::pgs`].
-pub(crate) fn pgs(view: &dyn View) -> Result<Vec<PgId>, EngineError> {
+pub(crate) fn pgs(view: &dyn View) -> Result<Vec<PgId>> {
     let mut found = Vec::new();
     let mut from = Some(0);
     while let Some(number) = from {

@@ -1,6 +1,5 @@
 //! Wrapper of an object store that counts requests, notices a quota, and removes the quotes of ETags for servers that need this.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -19,7 +18,8 @@ const MULTIPART_REQUESTS: u64 = 4;
 /// A bucket counts as full for so long after a refusal. Checks and refused commits are repeated more often.
 const FULL_TIME: Duration = Duration::from_secs(4);
 
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("{store}")]
 pub(super) struct Client {
     store: Arc<dyn ObjectStore>,
     /// The server accepts `If-Match` only without quotes, as Ceph 16.2 does.
@@ -44,12 +44,6 @@ impl Client {
     fn count_writes(&self, requests: u64) -> &dyn ObjectStore {
         self.writes.fetch_add(requests, Relaxed);
         &*self.store
-    }
-}
-
-impl fmt::Display for Client {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.store.fmt(f)
     }
 }
 

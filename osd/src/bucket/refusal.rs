@@ -42,10 +42,8 @@ pub(super) fn explain(error: StoreError) -> Error {
         (None, _) => {
             let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
             let cause = causes.last().map_or(text, ToString::to_string);
-            return Error::new(
-                Reason::Unavailable,
-                format!("{cause}: check that the server runs, and the variables AWS_*"),
-            );
+            let message = format!("{cause}: check that the server runs, and the variables AWS_*");
+            return Error::new(Reason::Unavailable, message);
         }
     };
     let status = status_in(&text).map(|status| format!("HTTP {status}"));

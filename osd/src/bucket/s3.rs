@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use object_store::path::Path;
 use object_store::{Error as StoreError, ObjectStore, ObjectStoreExt as _, PutMode, PutResult, RetryConfig};
 use pando_proto::ids::hex_id;
-use pando_proto::{Error, PgId, Reason};
+use pando_proto::{Error, PgId, Reason, Result};
 use pando_rpc::Shutdown;
 use tokio::runtime::Runtime;
 
@@ -57,7 +57,7 @@ fn split(url: &str) -> (&str, &str) {
 
 impl S3Bucket {
     /// Creates a client with the endpoint and the keys in the variables `AWS_*`.
-    pub(super) fn from_env(url: &str, cluster_id: [u8; 16]) -> Result<Self, Error> {
+    pub(super) fn from_env(url: &str, cluster_id: [u8; 16]) -> Result<Self> {
         // The error means that the process has a provider already.
         #[allow(deprecated, reason = "aws-lc, which has post-quantum algorithms, adds minutes to a build")]
         let _ = rustls::crypto::ring::default_provider().install_default();
@@ -102,7 +102,7 @@ impl S3Bucket {
     }
 
     /// Writes an object. `None` means that the server has refused the condition.
-    async fn put(&self, path: &Path, content: &str, mode: PutMode) -> Result<Option<PutResult>, Error> {
+    async fn put(&self, path: &Path, content: &str, mode: PutMode) -> Result<Option<PutResult>> {
         match self.client.put_opts(path, content.to_owned().into(), mode.into()).await {
             Err(StoreError::AlreadyExists { .. } | StoreError::Precondition { .. }) => {}
             written => return written.map(Some).map_err(explain),
@@ -117,7 +117,7 @@ impl S3Bucket {
         Ok((stored.bytes().await.map_err(explain)? == content).then_some(result))
     }
 
-    async fn run_checks(&self, is_in_use: bool) -> Result<(), Error> {
+    async fn run_checks(&self, is_in_use: bool) -> Result<()> {
         if self.obeys_conditions.load(Relaxed) {
             self.put(&self.own_path("checks/write"), "", PutMode::Overwrite).await?;
         } else {
@@ -137,7 +137,7 @@ impl S3Bucket {
     }
 
     /// Runs a check with a time limit, and adds the URL to its error.
-    async fn limit(&self, check: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+    async fn limit(&self, check: impl Future<Output = Result<()>>) -> Result<()> {
         let silent =
             |_| Err(Error::new(Reason::Unavailable, "the server does not answer: check it and the variables AWS_*"));
         let checked = tokio::time::timeout(CHECK_TIMEOUT, check).await.unwrap_or_else(silent);
@@ -145,7 +145,7 @@ impl S3Bucket {
     }
 
     /// Returns true if the server accepts writes whose condition holds, and refuses the others.
-    async fn test_conditions(&self, path: &Path) -> Result<bool, Error> {
+    async fn test_conditions(&self, path: &Path) -> Result<bool> {
         let Some(first) = self.put(path, "1", PutMode::Create).await? else { return Ok(false) };
         if self.put(path, "2", PutMode::Create).await?.is_some() {
             return Ok(false);
@@ -159,7 +159,7 @@ impl S3Bucket {
         Ok(false)
     }
 
-    async fn check_owner(&self, is_in_use: bool) -> Result<(), Error> {
+    async fn check_owner(&self, is_in_use: bool) -> Result<()> {
         let path = Path::from(format!("{}/cluster", split(&self.url).1));
         if !is_in_use {
             self.put(&path, &self.cluster, PutMode::Create).await?;
@@ -181,11 +181,11 @@ impl S3Bucket {
 }
 
 impl Bucket for S3Bucket {
-    fn check(self: Arc<Self>, is_in_use: bool) -> BoxFuture<'static, Result<(), Error>> {
+    fn check(self: Arc<Self>, is_in_use: bool) -> BoxFuture<'static, Result<()>> {
         spawn(async move { self.limit(self.run_checks(is_in_use)).await })
     }
 
-    fn check_reads(self: Arc<Self>) -> BoxFuture<'static, Result<(), Error>> {
+    fn check_reads(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
         spawn(async move { self.limit(self.check_owner(true)).await })
     }
 
@@ -199,7 +199,7 @@ impl Bucket for S3Bucket {
         must_exist: bool,
         compresses: bool,
         closed: Shutdown,
-    ) -> BoxFuture<'static, Result<Arc<dyn Engine>, Error>> {
+    ) -> BoxFuture<'static, Result<Arc<dyn Engine>>> {
         spawn(async move {
             let path = self.own_path(&format!("{}.{}", pg.pool.0, pg.index));
             if must_exist
@@ -213,14 +213,14 @@ impl Bucket for S3Bucket {
         })
     }
 
-    fn save_map(self: Arc<Self>, uuid: [u8; 16], map: Bytes) -> BoxFuture<'static, Result<(), Error>> {
+    fn save_map(self: Arc<Self>, uuid: [u8; 16], map: Bytes) -> BoxFuture<'static, Result<()>> {
         spawn(async move {
             let path = Path::from(format!("{}/{}", self.maps_folder(), hex_id(&uuid)));
             self.client.put(&path, map.into()).await.map(drop).map_err(explain)
         })
     }
 
-    fn saved_maps(self: Arc<Self>) -> BoxFuture<'static, Result<Vec<Bytes>, Error>> {
+    fn saved_maps(self: Arc<Self>) -> BoxFuture<'static, Result<Vec<Bytes>>> {
         spawn(async move {
             let maps = self.read_maps().await.map_err(explain);
             maps.map_err(|error| Error::new(error.reason, format!("cannot use {}: {}", self.url, error.message)))
@@ -233,9 +233,7 @@ impl Bucket for S3Bucket {
 }
 
 /// Runs a call on the threads of the bucket. The call goes on if the result is dropped.
-fn spawn<T: Send + 'static>(
-    call: impl Future<Output = Result<T, Error>> + Send + 'static,
-) -> BoxFuture<'static, Result<T, Error>> {
+fn spawn<T: Send + 'static>(call: impl Future<Output = Result<T>> + Send + 'static) -> BoxFuture<'static, Result<T>> {
     let failed = |cause: String| Error::new(Reason::Internal, format!("a call to the bucket failed: {cause}"));
     Box::pin(async move {
         let runtime = RUNTIME.as_ref().map_err(|error| failed(error.to_string()))?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_osd_core::{FailureScope, Pg, Stored, keys};
-use pando_proto::{Error, PgId, Reason};
+use pando_proto::{Error, PgId, Reason, Result};
 use pando_rpc::Retry;
 
 use super::MapView;
@@ -24,7 +24,7 @@ const READ_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Creates a copy from its durable state. If the state record is damaged, the copy counts as damaged up to the current
 /// configuration. The promises of the copy are lost then, but they do not count any more after this OSD has registered
 /// (R25). Other copies of the OSD continue.
-pub(super) async fn load_copy(osd: &Osd, id: PgId, view: &MapView) -> Result<Pg, Error> {
+pub(super) async fn load_copy(osd: &Osd, id: PgId, view: &MapView) -> Result<Pg> {
     match stored(&osd.disk, id).await {
         Ok(stored) => Ok(Pg::new(id, osd.me, stored, osd.config.header_cache)),
         Err(error) if error.reason == Reason::Corrupt => {
@@ -41,7 +41,7 @@ fn unknown_position() -> Stored {
 }
 
 /// Reads the state record of a copy.
-pub(super) async fn stored(io: &EngineIo, id: PgId) -> Result<Stored, Error> {
+pub(super) async fn stored(io: &EngineIo, id: PgId) -> Result<Stored> {
     let read =
         || async move { io.reads.run(move |engine| engine.get(id, &keys::POSITION)).await.map_err(engine_error) };
     // The disk may recover, and the other copies of the OSD must not be given up for this.
@@ -58,7 +58,7 @@ impl Task {
     ///
     /// # Errors
     /// The OSD has to stop.
-    pub(super) async fn damaged(&mut self, error: EngineError) -> Result<(), Error> {
+    pub(super) async fn damaged(&mut self, error: EngineError) -> Result<()> {
         let failure_scope = self.pg.failure_scope();
         self.damage_count += u32::from(failure_scope == FailureScope::Copy);
         if self.damage_count > MAX_DAMAGES_IN_A_ROW {

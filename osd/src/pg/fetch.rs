@@ -8,7 +8,7 @@ use pando_osd_core::{ObjectHeader, ObjectKey, Reads, Sessions, check_read_genera
 use pando_proto::osd::{
     GetResponse, ListResponse, MaybeRecord, ObjectId, ReadResponse, Record, ScanResponse, StatResponse,
 };
-use pando_proto::{ClientId, Epoch, Error, PgId, Reason};
+use pando_proto::{ClientId, Epoch, Error, PgId, Reason, Result};
 
 use super::Answer;
 use crate::engine::{Engine, EngineError, ReadPool};
@@ -76,7 +76,7 @@ impl Fetch {
     }
 
     /// Checks the session and the token of a read, if it has them (R55).
-    pub(crate) fn check_token(&self, sessions: &Sessions) -> Result<(), Error> {
+    pub(crate) fn check_token(&self, sessions: &Sessions) -> Result<()> {
         match self {
             Self::Read { token: Some((session, epoch)), .. } | Self::ReadKept { token: Some((session, epoch)), .. } => {
                 sessions.check_read(*session, *epoch)
@@ -91,7 +91,7 @@ impl Fetch {
     }
 
     /// Evaluates one step on the engine. Blocks. `bytes` counts the values that all steps have found.
-    pub fn evaluate(&self, engine: &dyn Engine, pg: PgId, step: usize, bytes: &AtomicUsize) -> Result<Answer, Error> {
+    pub fn evaluate(&self, engine: &dyn Engine, pg: PgId, step: usize, bytes: &AtomicUsize) -> Result<Answer> {
         match self {
             Self::Get { keys } => get(engine, pg, keys.get(step), bytes),
             Self::Scan { start, end, limit, cuts_bodies } => scan(engine, pg, start, end, *limit, *cuts_bodies),
@@ -134,10 +134,8 @@ impl Fetch {
                     None => (*object, header(engine, pg, *object).map_err(engine_error)?),
                 };
                 let alive = header.filter(|header| !header.deleted);
-                let stored_bytes = match alive {
-                    Some(_) => engine.stored_bytes(pg, object).map_err(engine_error)?,
-                    None => 0,
-                };
+                let stored_bytes =
+                    if alive.is_some() { engine.stored_bytes(pg, object).map_err(engine_error)? } else { 0 };
                 Ok(Answer::Stat(StatResponse {
                     exists: alive.is_some(),
                     size: alive.map_or(0, |header| header.size),
@@ -151,7 +149,7 @@ impl Fetch {
 }
 
 /// Evaluates reads on the threads of a pool, and returns their answers in the same order.
-pub(crate) async fn evaluate_all(pool: &ReadPool, pg: PgId, fetches: &[Arc<Fetch>]) -> Vec<Result<Answer, Error>> {
+pub(crate) async fn evaluate_all(pool: &ReadPool, pg: PgId, fetches: &[Arc<Fetch>]) -> Vec<Result<Answer>> {
     let mut steps = Vec::with_capacity(fetches.len());
     for fetch in fetches {
         let bytes = Arc::new(AtomicUsize::default());
@@ -168,7 +166,7 @@ pub(crate) async fn evaluate_all(pool: &ReadPool, pg: PgId, fetches: &[Arc<Fetch
 }
 
 /// Adds the result of a further step of a get.
-fn join(first: Result<Answer, Error>, next: Result<Answer, Error>) -> Result<Answer, Error> {
+fn join(first: Result<Answer>, next: Result<Answer>) -> Result<Answer> {
     let mut first = first?;
     if let (Answer::Get(all), Answer::Get(more)) = (&mut first, next?) {
         all.records.extend(more.records);
@@ -197,7 +195,7 @@ fn find_kept(
     pando_osd_core::find_kept(object, engine.header(pg, object)?, vintage, next_after)
 }
 
-fn get(engine: &dyn Engine, pg: PgId, key: Option<&Bytes>, bytes: &AtomicUsize) -> Result<Answer, Error> {
+fn get(engine: &dyn Engine, pg: PgId, key: Option<&Bytes>, bytes: &AtomicUsize) -> Result<Answer> {
     let Some(key) = key else { return Ok(Answer::Get(GetResponse::default())) };
     let check = |bytes: usize| match bytes {
         ..=MAX_ANSWER_BYTES => Ok(()),
@@ -210,14 +208,7 @@ fn get(engine: &dyn Engine, pg: PgId, key: Option<&Bytes>, bytes: &AtomicUsize) 
     Ok(Answer::Get(GetResponse { records: vec![MaybeRecord { value }] }))
 }
 
-fn scan(
-    engine: &dyn Engine,
-    pg: PgId,
-    start: &Bytes,
-    end: &Bytes,
-    limit: usize,
-    cuts_bodies: bool,
-) -> Result<Answer, Error> {
+fn scan(engine: &dyn Engine, pg: PgId, start: &Bytes, end: &Bytes, limit: usize, cuts_bodies: bool) -> Result<Answer> {
     if start >= end {
         return Ok(Answer::Scan(ScanResponse::default()));
     }
@@ -228,7 +219,7 @@ fn scan(
     Ok(Answer::Scan(ScanResponse { records, next: page.next.map(strip).unwrap_or_default() }))
 }
 
-fn list(engine: &dyn Engine, pg: PgId, pool: u32, after: Option<ObjectKey>, limit: usize) -> Result<Answer, Error> {
+fn list(engine: &dyn Engine, pg: PgId, pool: u32, after: Option<ObjectKey>, limit: usize) -> Result<Answer> {
     let mut objects = Vec::new();
     let mut last = after;
     loop {

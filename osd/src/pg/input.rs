@@ -10,7 +10,7 @@ use pando_proto::osd::{
     CommitResponse, GetResponse, ListResponse, RaiseFenceResponse, ReadResponse, RecordReply, ScanResponse,
     StatResponse, TrimResponse, WriteResponse, record_reply,
 };
-use pando_proto::{Epoch, Error, OsdId, PgId};
+use pando_proto::{Epoch, OsdId, PgId, Result};
 use pando_rpc::queue;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
@@ -169,11 +169,11 @@ pub(crate) enum Responder {
     /// A stream of records; the number is the id of the request.
     Stream(queue::Sender<RecordReply>, u64),
     /// A unary call.
-    Unary(oneshot::Sender<Result<Answer, Error>>),
+    Unary(oneshot::Sender<Result<Answer>>),
 }
 
 impl Responder {
-    pub fn answer(self, result: Result<Answer, Error>) {
+    pub fn answer(self, result: Result<Answer>) {
         match self {
             Self::Stream(replies, id) => {
                 let result = match result {

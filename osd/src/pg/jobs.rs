@@ -7,7 +7,7 @@ use bytes::Bytes;
 use pando_osd_core::{
     Load, Loaded, Names, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Patch, Span, Token, keys,
 };
-use pando_proto::{Error, OsdId, Reason};
+use pando_proto::{OsdId, Reason, Result};
 
 use super::fetch::{Fetch, engine_error, evaluate_all};
 use super::task::Task;
@@ -28,11 +28,11 @@ pub(super) type Objects = (Vec<(ObjectKey, ObjectHeader)>, bool);
 
 /// Result of a job.
 pub(super) enum Done {
-    Fetched(Vec<(Token, Result<Answer, Error>)>),
-    Loaded(u64, Load, Result<Loaded, Error>),
-    Sessions(u64, Result<Vec<(Bytes, Bytes)>, Error>),
-    Tombstones(u64, Result<Tombstones, Error>),
-    Objects(u64, Result<Objects, Error>),
+    Fetched(Vec<(Token, Result<Answer>)>),
+    Loaded(u64, Load, Result<Loaded>),
+    Sessions(u64, Result<Vec<(Bytes, Bytes)>>),
+    Tombstones(u64, Result<Tombstones>),
+    Objects(u64, Result<Objects>),
     Names(u64, Option<Names>),
     Page(u64, Option<Page>),
     Patch(u64, Option<Patch>),

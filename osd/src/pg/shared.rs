@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use pando_cluster_map::Pg as MapPg;
 use pando_osd_core::{MutationKind, PageRange, Pg, Request, Stored, Token, keys};
-use pando_proto::{Error, PgId, Reason};
+use pando_proto::{Error, PgId, Reason, Result};
 use pando_rpc::Shutdown;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -63,7 +63,7 @@ impl Drop for Database {
 
 impl Database {
     /// Opens the database as soon as the OSD has a lease and the bucket works. Returns it with its state record.
-    pub async fn open(osd: &Osd, id: PgId, config: u64) -> Result<(Self, Stored), Error> {
+    pub async fn open(osd: &Osd, id: PgId, config: u64) -> Result<(Self, Stored)> {
         let bucket = loop {
             let state = osd.bucket.borrow().clone();
             match state {
@@ -164,7 +164,7 @@ pub(super) async fn run(osd: &Arc<Osd>, id: PgId, inputs: &mut mpsc::Receiver<In
 }
 
 /// Opens the database if this OSD has to serve it. Otherwise the future never ends.
-async fn open_if_primary(osd: &Osd, id: PgId, entry: &MapPg, delay: Duration) -> Result<(Database, Stored), Error> {
+async fn open_if_primary(osd: &Osd, id: PgId, entry: &MapPg, delay: Duration) -> Result<(Database, Stored)> {
     sleep(delay).await;
     if entry.is_shared && entry.primary() == Some(osd.me) {
         let Some(next) = entry.joining.first() else {
@@ -210,7 +210,7 @@ async fn refuse_requests(osd: &Osd, id: PgId, entry: &MapPg, inputs: &mut mpsc::
 }
 
 /// Deletes the copy on the own disk from before the upload. The state record is the last to go.
-async fn delete_copy(disk: &EngineIo, id: PgId) -> Result<(), Error> {
+async fn delete_copy(disk: &EngineIo, id: PgId) -> Result<()> {
     if matches!(disk.reads.run(move |engine| engine.get(id, &keys::POSITION)).await, Ok(None)) {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use pando_cluster_map::Pg as MapPg;
 use pando_osd_core::{Action, Body, Change, Message, Pg, Reply, Request, Room, ScrubOutcome, Token, Verdict};
 use pando_proto::osd::{CommitOutcome, CommitResponse, Fullness, RaiseFenceResponse, TrimResponse, WriteResponse};
-use pando_proto::{Error, OsdId, PgId, Reason};
+use pando_proto::{Error, OsdId, PgId, Reason, Result};
 use rustc_hash::FxHashMap;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -154,7 +154,7 @@ impl Task {
     }
 
     /// Handles inputs until the engine is outdated, or fails.
-    pub(super) async fn serve(mut self, inputs: &mut mpsc::Receiver<Input>) -> Result<(), Error> {
+    pub(super) async fn serve(mut self, inputs: &mut mpsc::Receiver<Input>) -> Result<()> {
         self.map(Arc::clone(&self.view));
         let mut tick = tokio::time::interval(TICK_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -346,11 +346,9 @@ impl Task {
 
     fn tick(&mut self) {
         let now = Instant::now();
-        while self.waiting_for_map.front().is_some_and(|(deadline, _)| *deadline <= now) {
-            if let Some((_, client)) = self.waiting_for_map.pop_front() {
-                let message = format!("this OSD does not have map {} yet: try again", client.map_epoch);
-                client.responder.answer(Err(Error::new(Reason::Unavailable, message)));
-            }
+        while let Some((_, client)) = self.waiting_for_map.pop_front_if(|(deadline, _)| *deadline <= now) {
+            let message = format!("this OSD does not have map {} yet: try again", client.map_epoch);
+            client.responder.answer(Err(Error::new(Reason::Unavailable, message)));
         }
         self.update_space();
         self.answer_stuck_requests();
@@ -388,14 +386,10 @@ impl Task {
         let mut count = 1;
         self.commits.pop_front();
         let mut failed = Ok(());
-        while let Some(first) = self.commits.front_mut() {
-            match first.now_or_never() {
-                Some(Ok(())) => {}
-                Some(error) => {
-                    failed = error;
-                    break;
-                }
-                None => break,
+        while let Some(outcome) = self.commits.front_mut().and_then(|first| first.now_or_never()) {
+            if outcome.is_err() {
+                failed = outcome;
+                break;
             }
             self.commits.pop_front();
             count += 1;
@@ -434,7 +428,7 @@ impl Task {
         }
     }
 
-    fn fetched(&mut self, token: Token, result: Result<Answer, Error>, lease: bool) {
+    fn fetched(&mut self, token: Token, result: Result<Answer>, lease: bool) {
         let verdict = match &result {
             Err(error) if matches!(error.reason, Reason::Corrupt | Reason::Storage) => self.pg.unreadable(token, error),
             _ => self.pg.fetched(token),
@@ -454,7 +448,7 @@ impl Task {
         }
     }
 
-    pub(super) fn answer(&mut self, token: Token, result: Result<Answer, Error>) {
+    pub(super) fn answer(&mut self, token: Token, result: Result<Answer>) {
         if let Some(open) = self.open.remove(&token) {
             open.responder.answer(result);
         }

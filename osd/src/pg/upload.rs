@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use pando_osd_core::{
     Change, Cursor, ObjectKey, PageQuery, PageRange, Part, Stored, change_object, install_changes, keys,
 };
-use pando_proto::{Error, PgId, Reason};
+use pando_proto::{Error, PgId, Reason, Result};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
@@ -43,7 +43,7 @@ pub(super) struct Upload {
     /// The configuration in which the upload began. The upload is void in any other one.
     config: u64,
     /// The round that runs.
-    pub round: BoxFuture<'static, Result<Copier, Error>>,
+    pub round: BoxFuture<'static, Result<Copier>>,
     /// The number of finished rounds.
     rounds: u32,
     /// The changes since the start of the round.
@@ -89,7 +89,7 @@ impl Task {
     }
 
     /// Begins the next round, or finishes the upload.
-    pub(super) async fn continue_upload(&mut self, copied: Result<Copier, Error>, inputs: &mut mpsc::Receiver<Input>) {
+    pub(super) async fn continue_upload(&mut self, copied: Result<Copier>, inputs: &mut mpsc::Receiver<Input>) {
         let status = self.pg.status();
         let Some(mut upload) = self.upload.take().filter(|upload| status.active && upload.config == status.config)
         else {
@@ -147,7 +147,7 @@ pub(super) struct Copier {
 
 impl Copier {
     /// Replaces the content of the database, which an earlier upload may have left, by that of the disk.
-    async fn copy_all(osd: Arc<Osd>, id: PgId, config: u64) -> Result<Self, Error> {
+    async fn copy_all(osd: Arc<Osd>, id: PgId, config: u64) -> Result<Self> {
         let copier = Self { database: Database::open(&osd, id, config).await?.0, osd, id };
         copier.store_state(true).await?;
         copier.database.io.forget_objects(id).await?;
@@ -161,12 +161,12 @@ impl Copier {
         Ok(copier)
     }
 
-    async fn store_state(&self, incomplete: bool) -> Result<(), Error> {
+    async fn store_state(&self, incomplete: bool) -> Result<()> {
         let stored = Stored { promised: self.database.config, incomplete, ..Stored::default() };
         self.database.io.commit(self.id, vec![stored.to_change()]).await
     }
 
-    async fn read(&self, query: PageQuery) -> Result<Part, Error> {
+    async fn read(&self, query: PageQuery) -> Result<Part> {
         let id = self.id;
         let me = self.osd.me;
         let page =
@@ -174,7 +174,7 @@ impl Copier {
         Ok(page.part.expect("the query asks for the content"))
     }
 
-    async fn copy_changes(&self, changed: &Changed) -> Result<(), Error> {
+    async fn copy_changes(&self, changed: &Changed) -> Result<()> {
         let id = self.id;
         self.osd.disk.wait_for_commits(id).await?;
         let mut changes = Vec::new();

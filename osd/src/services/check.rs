@@ -4,11 +4,12 @@ use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_osd_core::{Batch, Change, Mutation, MutationKind, ObjectKey, ObjectToken, Purge, Request, keys};
 use pando_proto::generation::{MAX_VINTAGE, vintage_of};
+use pando_proto::ids::SHARDS;
 use pando_proto::osd::{
     CommitRequest, GetRequest, ListRequest, Mutation as ProtoMutation, ObjectId, RaiseFenceRequest, ReadRequest,
     ScanRequest, StatRequest, TrimKind, TrimRequest, WriteRequest, record_request,
 };
-use pando_proto::{ClientId, Epoch, Error, Ino, PgId, PoolId, Reason, ShardId, SubtreeId};
+use pando_proto::{ClientId, Epoch, Error, Ino, PgId, PoolId, Reason, Result, ShardId, SubtreeId};
 
 use crate::pg::Call;
 use crate::pg::fetch::Fetch;
@@ -37,21 +38,19 @@ fn invalid(message: impl Into<String>) -> Error {
     Error::new(Reason::InvalidRequest, message)
 }
 
-fn shard(number: u32) -> Result<ShardId, Error> {
-    match u16::try_from(number) {
-        Ok(shard) if number < pando_proto::ids::SHARDS => Ok(ShardId(shard)),
-        _ => Err(invalid(format!("{number} is no shard: there are {}", pando_proto::ids::SHARDS))),
-    }
+fn shard(number: u32) -> Result<ShardId> {
+    let shard = u16::try_from(number).ok().filter(|shard| u32::from(*shard) < SHARDS);
+    shard.map(ShardId).ok_or_else(|| invalid(format!("{number} is no shard: there are {SHARDS}")))
 }
 
-fn key(key: &Bytes) -> Result<(), Error> {
+fn key(key: &Bytes) -> Result<()> {
     if key.is_empty() || key.len() > MAX_KEY_BYTES {
         return Err(invalid(format!("a key has 1 to {MAX_KEY_BYTES} bytes, not {}", key.len())));
     }
     Ok(())
 }
 
-fn writable(bytes: &Bytes, subtree: u64) -> Result<(), Error> {
+fn writable(bytes: &Bytes, subtree: u64) -> Result<()> {
     key(bytes)?;
     if bytes.first() == Some(&keys::FENCE) && subtree != pando_proto::ids::MIGRATION_SUBTREE.0 {
         return Err(invalid("records of fences are written by the OSD only (R2)"));
@@ -60,7 +59,7 @@ fn writable(bytes: &Bytes, subtree: u64) -> Result<(), Error> {
 }
 
 /// Validates a call of the record service.
-pub(crate) fn record(map: &ClusterMap, call: record_request::Call) -> Result<Checked, Error> {
+pub(crate) fn record(map: &ClusterMap, call: record_request::Call) -> Result<Checked> {
     match call {
         record_request::Call::Commit(request) => commit(map, request),
         record_request::Call::RaiseFence(request) => raise_fence(map, &request),
@@ -69,7 +68,7 @@ pub(crate) fn record(map: &ClusterMap, call: record_request::Call) -> Result<Che
     }
 }
 
-pub(crate) fn commit(map: &ClusterMap, request: CommitRequest) -> Result<Checked, Error> {
+pub(crate) fn commit(map: &ClusterMap, request: CommitRequest) -> Result<Checked> {
     let shard = shard(request.shard)?;
     if request.subtree == 0 || request.epoch == 0 || request.batch == 0 {
         return Err(invalid("subtree, epoch and batch of a commit count from 1"));
@@ -99,7 +98,7 @@ pub(crate) fn commit(map: &ClusterMap, request: CommitRequest) -> Result<Checked
     Ok(Checked { pg: map.pg_of_shard(shard), map_epoch: Epoch(request.map_epoch), call, bytes })
 }
 
-pub(crate) fn raise_fence(map: &ClusterMap, request: &RaiseFenceRequest) -> Result<Checked, Error> {
+pub(crate) fn raise_fence(map: &ClusterMap, request: &RaiseFenceRequest) -> Result<Checked> {
     let shard = shard(request.shard)?;
     if request.subtree == 0 {
         return Err(invalid("subtrees count from 1"));
@@ -109,7 +108,7 @@ pub(crate) fn raise_fence(map: &ClusterMap, request: &RaiseFenceRequest) -> Resu
     Ok(Checked { pg: map.pg_of_shard(shard), map_epoch: Epoch(request.map_epoch), call, bytes: 0 })
 }
 
-pub(crate) fn get(map: &ClusterMap, request: GetRequest) -> Result<Checked, Error> {
+pub(crate) fn get(map: &ClusterMap, request: GetRequest) -> Result<Checked> {
     let shard = shard(request.shard)?;
     if request.keys.len() > MAX_KEYS {
         return Err(Error::new(Reason::TooLarge, format!("a get has at most {MAX_KEYS} keys")));
@@ -121,7 +120,7 @@ pub(crate) fn get(map: &ClusterMap, request: GetRequest) -> Result<Checked, Erro
     Ok(Checked { pg: map.pg_of_shard(shard), map_epoch: Epoch(request.map_epoch), call, bytes })
 }
 
-pub(crate) fn scan(map: &ClusterMap, request: &ScanRequest) -> Result<Checked, Error> {
+pub(crate) fn scan(map: &ClusterMap, request: &ScanRequest) -> Result<Checked> {
     let shard = shard(request.shard)?;
     if request.start.len() > MAX_KEY_BYTES + 1 || request.end.len() > MAX_KEY_BYTES + 1 {
         return Err(invalid(format!("a key has at most {MAX_KEY_BYTES} bytes")));
@@ -136,7 +135,7 @@ pub(crate) fn scan(map: &ClusterMap, request: &ScanRequest) -> Result<Checked, E
     Ok(Checked { pg: map.pg_of_shard(shard), map_epoch: Epoch(request.map_epoch), call, bytes: 0 })
 }
 
-pub(super) fn object(map: &ClusterMap, id: Option<ObjectId>) -> Result<(PgId, ObjectKey), Error> {
+pub(super) fn object(map: &ClusterMap, id: Option<ObjectId>) -> Result<(PgId, ObjectKey)> {
     let id = id.ok_or_else(|| invalid("the request names no object"))?;
     let pool = PoolId(id.pool);
     if !map.pools.contains_key(&pool) {
@@ -146,9 +145,7 @@ pub(super) fn object(map: &ClusterMap, id: Option<ObjectId>) -> Result<(PgId, Ob
         return Err(invalid("the metadata pool stores no objects"));
     }
     let ino = Ino(id.ino);
-    if !ino.is_valid() {
-        return Err(invalid(format!("{} is no inode number", id.ino)));
-    }
+    ino.is_valid().ok_or_else(|| invalid(format!("{} is no inode number", id.ino)))?;
     let object = ObjectKey { ino, index: id.index };
     if object.is_floor() || id.vintage.is_some() && !object.can_have_copies() {
         return Err(invalid(format!("no object has the index {}", id.index)));
@@ -164,7 +161,7 @@ fn mutation(
     id: Option<ObjectId>,
     mutation: Option<ProtoMutation>,
     kind: MutationKind,
-) -> Result<(PgId, Epoch, Mutation), Error> {
+) -> Result<(PgId, Epoch, Mutation)> {
     let (pg, object) = object(map, id)?;
     let mutation = mutation.ok_or_else(|| invalid("the request lacks the session and number of its mutation (R22)"))?;
     if mutation.sequence == 0 {
@@ -198,7 +195,7 @@ fn too_large() -> Error {
     Error::new(Reason::TooLarge, format!("an object has at most {MAX_OBJECT_BYTES} bytes"))
 }
 
-pub(crate) fn write(map: &ClusterMap, request: WriteRequest) -> Result<Checked, Error> {
+pub(crate) fn write(map: &ClusterMap, request: WriteRequest) -> Result<Checked> {
     let end = request.offset.checked_add(request.data.len() as u64);
     if end.is_none_or(|end| end > MAX_OBJECT_BYTES) {
         return Err(too_large());
@@ -209,7 +206,7 @@ pub(crate) fn write(map: &ClusterMap, request: WriteRequest) -> Result<Checked, 
     Ok(Checked { pg, map_epoch, call: Call::Write(Request::Mutate(mutation)), bytes })
 }
 
-pub(crate) fn trim(map: &ClusterMap, request: &TrimRequest) -> Result<Checked, Error> {
+pub(crate) fn trim(map: &ClusterMap, request: &TrimRequest) -> Result<Checked> {
     let kind = match request.kind() {
         TrimKind::Unspecified => return Err(invalid("the kind of the trim is missing or unknown")),
         TrimKind::Zero => MutationKind::Zero { offset: request.offset, length: request.length },
@@ -224,7 +221,7 @@ pub(crate) fn trim(map: &ClusterMap, request: &TrimRequest) -> Result<Checked, E
     Ok(Checked { pg, map_epoch, call: Call::Write(request), bytes: 0 })
 }
 
-pub(crate) fn read(map: &ClusterMap, request: &ReadRequest) -> Result<Checked, Error> {
+pub(crate) fn read(map: &ClusterMap, request: &ReadRequest) -> Result<Checked> {
     if request.length > MAX_OBJECT_BYTES {
         return Err(Error::new(Reason::TooLarge, format!("a read has at most {MAX_OBJECT_BYTES} bytes")));
     }
@@ -239,13 +236,13 @@ pub(crate) fn read(map: &ClusterMap, request: &ReadRequest) -> Result<Checked, E
     Ok(Checked { pg, map_epoch: Epoch(request.map_epoch), call: Call::Read(fetch), bytes })
 }
 
-pub(crate) fn stat(map: &ClusterMap, request: &StatRequest) -> Result<Checked, Error> {
+pub(crate) fn stat(map: &ClusterMap, request: &StatRequest) -> Result<Checked> {
     let (pg, object) = object(map, request.object)?;
     let vintage = request.object.and_then(|id| id.vintage);
     Ok(Checked { pg, map_epoch: Epoch(request.map_epoch), call: Call::Read(Fetch::Stat { object, vintage }), bytes: 0 })
 }
 
-pub(crate) fn list(map: &ClusterMap, request: &ListRequest) -> Result<Checked, Error> {
+pub(crate) fn list(map: &ClusterMap, request: &ListRequest) -> Result<Checked> {
     let pg = PgId { pool: PoolId(request.pool), index: request.pg_index };
     if !map.pgs.contains_key(&pg) {
         return Err(Error::new(Reason::UnknownId, format!("the map knows no placement group {pg}")));

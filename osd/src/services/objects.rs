@@ -14,7 +14,7 @@ use pando_proto::osd::{
     ObjectReplyFrame, ObjectToken, ReadRequest, ReadResponse, StatRequest, StatResponse, ThinRequest, ThinResponse,
     TrimKind, TrimRequest, TrimResponse, WriteRequest, WriteResponse,
 };
-use pando_proto::{ClientId, Epoch, Error, OsdId, PgId, PoolId, Reason};
+use pando_proto::{ClientId, Epoch, Error, OsdId, PgId, PoolId, Reason, Result};
 use pando_rpc::bulk::BulkMessage;
 use pando_rpc::{AnswerMemory, StreamMemory};
 use tokio::time::Instant;
@@ -58,8 +58,8 @@ impl Objects {
         &self,
         client: Option<&Principal>,
         claim: Claim,
-        call: Result<Checked, Error>,
-    ) -> Result<(Answer, Admission), Error> {
+        call: Result<Checked>,
+    ) -> Result<(Answer, Admission)> {
         let Some(client) = client else { return Ok((unary(&self.0, call).await?, Admission::Everything)) };
         // A generation that no rank has signed is refused for that reason, also if no file could have it.
         let admission = match call {
@@ -78,8 +78,8 @@ impl Objects {
         &self,
         client: Option<&Principal>,
         claim: Claim,
-        call: impl Fn() -> Result<Checked, Error>,
-    ) -> Result<(Answer, Admission), Error> {
+        call: impl Fn() -> Result<Checked>,
+    ) -> Result<(Answer, Admission)> {
         loop {
             let (object, seen, generation) = match (self.run(client, claim, call()).await?, claim.usage) {
                 ((Answer::KeepFirst(object, seen), _), Use::Write { generation, .. }) => (object, seen, generation),
@@ -92,7 +92,7 @@ impl Objects {
         }
     }
 
-    async fn write_object(&self, client: Option<&Principal>, request: WriteRequest) -> Result<WriteResponse, Error> {
+    async fn write_object(&self, client: Option<&Principal>, request: WriteRequest) -> Result<WriteResponse> {
         let end = request.offset.saturating_add(request.data.len() as u64);
         let claim = write_claim(request.object, request.mutation, end);
         let session = claim.session;
@@ -123,7 +123,7 @@ impl Objects {
         }
     }
 
-    async fn read_object(&self, client: Option<&Principal>, request: ReadRequest) -> Result<ReadResponse, Error> {
+    async fn read_object(&self, client: Option<&Principal>, request: ReadRequest) -> Result<ReadResponse> {
         let began = Instant::now();
         let claim = read_claim(request.object, request.session, request.token, request.map_epoch);
         let call = check::read(&self.0.view().map, &request);
@@ -138,7 +138,7 @@ impl Objects {
         Ok(response)
     }
 
-    async fn list_objects(&self, client: Option<Principal>, request: &ListRequest) -> Result<ListResponse, Error> {
+    async fn list_objects(&self, client: Option<Principal>, request: &ListRequest) -> Result<ListResponse> {
         let claim = read_claim(request.after, request.session, request.token, request.map_epoch);
         let ino = claim.object.ino;
         let call = check::list(&self.0.view().map, request);

@@ -28,21 +28,9 @@ const MAX_FRAME_REPLIES: usize = 512;
 pub(crate) struct Records(pub Arc<Osd>);
 
 /// Divides replies into frames within the message limit of the client.
-fn to_frames(replies: Vec<RecordReply>) -> Vec<Result<RecordReplyFrame, Status>> {
-    let mut frames = Vec::with_capacity(1);
-    let mut frame = RecordReplyFrame { replies: Vec::with_capacity(replies.len()) };
-    let mut bytes = 0;
-    for reply in replies {
-        let weight = reply.encoded_len();
-        if bytes > 0 && bytes + weight > FRAME_BYTES {
-            frames.push(Ok(std::mem::take(&mut frame)));
-            bytes = 0;
-        }
-        bytes += weight;
-        frame.replies.push(reply);
-    }
-    frames.push(Ok(frame));
-    frames
+fn to_frames(replies: Vec<RecordReply>) -> impl Iterator<Item = Result<RecordReplyFrame, Status>> {
+    let frames = queue::cut(replies, FRAME_BYTES, RecordReply::encoded_len);
+    frames.into_iter().map(|replies| Ok(RecordReplyFrame { replies }))
 }
 
 impl Records {
@@ -73,12 +61,8 @@ impl Records {
         };
         let mut shares: BTreeMap<PgId, Vec<Client>> = BTreeMap::new();
         for (Checked { pg, map_epoch, call, .. }, responder) in checked {
-            shares.entry(pg).or_default().push(Client {
-                map_epoch,
-                call,
-                responder,
-                request_memory: Arc::clone(&request_memory),
-            });
+            let request_memory = Arc::clone(&request_memory);
+            shares.entry(pg).or_default().push(Client { map_epoch, call, responder, request_memory });
         }
         for (pg, requests) in shares {
             self.0.dispatch(pg, requests).await;

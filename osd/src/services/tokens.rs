@@ -6,7 +6,7 @@ use pando_cluster_map::ClusterMap;
 use pando_mon_client::MapWatch;
 use pando_proto::access::Principal;
 use pando_proto::osd::{ObjectId, ObjectToken};
-use pando_proto::{ClientId, Epoch, Error, Reason};
+use pando_proto::{ClientId, Epoch, Error, Reason, Result};
 
 /// Longest wait for the map that has the session and the key of a request.
 pub(super) const MAP_WAIT: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ pub(super) enum Admission {
 
 impl Claim {
     /// Checks the request of a client, by a map that is new enough for it.
-    pub async fn check(&self, maps: &MapWatch, caller: &Principal) -> Result<Admission, Error> {
+    pub async fn check(&self, maps: &MapWatch, caller: &Principal) -> Result<Admission> {
         let mut map = maps.current();
         let is_limited = |map: &ClusterMap| map.limits_of(caller.session_identity()).is_some();
         if !is_limited(&map) && matches!(self.usage, Use::Read) {
@@ -66,7 +66,7 @@ impl Claim {
         if is_limited(&map) { self.check_token(&map, caller) } else { Ok(Admission::Everything) }
     }
 
-    fn check_token(&self, map: &ClusterMap, caller: &Principal) -> Result<Admission, Error> {
+    fn check_token(&self, map: &ClusterMap, caller: &Principal) -> Result<Admission> {
         let refuse = |cause: &str| {
             let error = Error::not_permitted(format!("{} may not use this object: {cause}", caller.name));
             pando_rpc::audit::log_refusal(&caller.name, self.session.0, &error);

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use pando_osd_core::{ObjectHeader, ObjectKey, Request, Thinning, VintageChange, VintageStep};
 use pando_proto::generation::vintage_of;
 use pando_proto::osd::{ListResponse, ObjectId, ThinRequest};
-use pando_proto::{Epoch, Error, Ino, PgId, Reason};
+use pando_proto::{Epoch, Error, Ino, PgId, Reason, Result};
 
 use super::check::{self, Checked, MAX_OBJECT_BYTES};
 use super::{mismatch, unary};
@@ -39,20 +39,20 @@ impl<'a> Vintages<'a> {
     }
 
     /// Chooses the placement group of an object.
-    pub fn of(osd: &'a Arc<Osd>, object: Option<ObjectId>, map_epoch: Epoch) -> Result<Self, Error> {
+    pub fn of(osd: &'a Arc<Osd>, object: Option<ObjectId>, map_epoch: Epoch) -> Result<Self> {
         Ok(Self::in_pg(osd, check::object(&osd.view().map, object)?.0, map_epoch))
     }
 
-    async fn call(self, call: Call, bytes: usize) -> Result<Answer, Error> {
+    async fn call(self, call: Call, bytes: usize) -> Result<Answer> {
         unary(self.osd, Ok(Checked { pg: self.pg, map_epoch: self.map_epoch, call, bytes })).await
     }
 
-    async fn step(self, change: VintageChange) -> Result<(), Error> {
+    async fn step(self, change: VintageChange) -> Result<()> {
         let bytes = if let VintageStep::Keep(_, data) = &change.step { data.len() } else { 0 };
         self.call(Call::Write(Request::Vintage(Box::new(change))), bytes).await.map(drop)
     }
 
-    async fn page(self, first: ObjectKey) -> Result<Page, Error> {
+    async fn page(self, first: ObjectKey) -> Result<Page> {
         let Answer::Headers(mut page, has_more) = self.call(Call::Read(Fetch::Headers { first }), 0).await? else {
             return Err(Error::from_tonic(&mismatch()));
         };
@@ -62,7 +62,7 @@ impl<'a> Vintages<'a> {
     }
 
     /// Copies an object whose header had the generation `seen`, for a change with a later vintage.
-    pub async fn keep(self, object: ObjectKey, seen: u64, generation: u64) -> Result<(), Error> {
+    pub async fn keep(self, object: ObjectKey, seen: u64, generation: u64) -> Result<()> {
         if !object.can_have_copies() {
             return Err(Error::new(Reason::InvalidRequest, format!("no file has the object {object}")));
         }
@@ -76,7 +76,7 @@ impl<'a> Vintages<'a> {
     }
 
     /// Lists the objects of a file after `after` that exist, or have a copy.
-    pub async fn list(self, after: ObjectId, limit: u32) -> Result<ListResponse, Error> {
+    pub async fn list(self, after: ObjectId, limit: u32) -> Result<ListResponse> {
         let limit = if limit == 0 { MAX_LISTED } else { MAX_LISTED.min(limit as usize) };
         let first = ObjectKey { ino: Ino(after.ino), index: after.index.saturating_add(1) };
         let mut indexes = BTreeSet::new();
@@ -96,7 +96,7 @@ impl<'a> Vintages<'a> {
     }
 
     /// Frees all that neither the file nor one of the read vintages needs.
-    pub async fn thin(self, request: ThinRequest) -> Result<(), Error> {
+    pub async fn thin(self, request: ThinRequest) -> Result<()> {
         let (mut thinning, floor) = Thinning::begin(&request);
         if let Some(floor) = floor {
             self.step(floor).await?;

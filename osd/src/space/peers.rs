@@ -3,9 +3,10 @@
 //! A copy has to store each write of its primary. Writes that do not fit would block the deletes behind them for good.
 
 use std::collections::BTreeMap;
+use std::mem::DropGuard;
 use std::time::Duration;
 
-use pando_proto::{Error, OsdId, Reason};
+use pando_proto::{Error, OsdId, Reason, Result};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
@@ -37,14 +38,6 @@ pub struct Peers {
     changed: Notify,
 }
 
-/// A write that is under way.
-pub struct Admitted<'p> {
-    peers: &'p Peers,
-    members: &'p [OsdId],
-    me: OsdId,
-    bytes: u64,
-}
-
 /// Returns the members of a placement group without this OSD.
 fn other_copies(members: &[OsdId], me: OsdId) -> impl Iterator<Item = &OsdId> {
     members.iter().filter(move |osd| **osd != me)
@@ -69,17 +62,11 @@ impl Peers {
     }
 
     /// Waits until a write is the only one to each of the `members` except `me`, or fits into its share of their room.
-    /// Each of so many `primaries` has one share.
+    /// Each of so many `primaries` has one share. The write is under way until the result is dropped.
     ///
     /// # Errors
     /// The other writes take too long. The caller may try again.
-    pub async fn admit<'p>(
-        &'p self,
-        members: &'p [OsdId],
-        me: OsdId,
-        bytes: u64,
-        primaries: u64,
-    ) -> Result<Admitted<'p>, Error> {
+    pub async fn admit(&self, members: &[OsdId], me: OsdId, bytes: u64, primaries: u64) -> Result<impl Sized> {
         let waiting = async {
             loop {
                 let changed = self.changed.notified();
@@ -93,7 +80,7 @@ impl Peers {
         timeout(MAX_WAIT, waiting).await.map_err(refusal)
     }
 
-    fn try_admit<'p>(&'p self, members: &'p [OsdId], me: OsdId, bytes: u64, primaries: u64) -> Option<Admitted<'p>> {
+    fn try_admit(&self, members: &[OsdId], me: OsdId, bytes: u64, primaries: u64) -> Option<impl Sized> {
         let mut all = self.all.lock();
         let is_busy = |peer: &Peer| {
             peer.coming > 0 && peer.coming + bytes > peer.room / primaries.max(1)
@@ -110,17 +97,13 @@ impl Peers {
             }
             peer.coming += bytes;
         }
-        Some(Admitted { peers: self, members, me, bytes })
-    }
-}
-
-impl Drop for Admitted<'_> {
-    fn drop(&mut self) {
-        let mut all = self.peers.all.lock();
-        for osd in other_copies(self.members, self.me) {
-            all.entry(*osd).and_modify(|peer| peer.coming -= self.bytes);
-        }
-        drop(all);
-        self.peers.changed.notify_waiters();
+        Some(DropGuard::new(bytes, move |bytes| {
+            let mut all = self.all.lock();
+            for osd in other_copies(members, me) {
+                all.entry(*osd).and_modify(|peer| peer.coming -= bytes);
+            }
+            drop(all);
+            self.changed.notify_waiters();
+        }))
     }
 }

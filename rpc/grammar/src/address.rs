@@ -28,9 +28,7 @@ pub(crate) fn split(text: &str) -> Result<(String, Option<u16>), String> {
     if host.is_empty() || port.is_none() && host.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(wrong("has no host"));
     }
-    if !host.chars().all(is_plain) {
-        return Err(wrong("has no valid host"));
-    }
+    host.chars().all(is_plain).ok_or_else(|| wrong("has no valid host"))?;
     Ok((if is_ipv6(host) { format!("[{host}]") } else { host.to_owned() }, port))
 }
 

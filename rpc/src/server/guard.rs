@@ -9,6 +9,7 @@ use pando_proto::Error;
 use pando_proto::access::{AccessList, Identity, Principal, Refusal, Role};
 use pando_proto::methods::{HEALTH_CHECK, rule_of};
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::Status;
@@ -30,20 +31,13 @@ const REFUSED_CONNECTION_TIME: Duration = Duration::from_secs(3);
 const LOGGED_CALLS_PER_MINUTE: u32 = 600;
 
 /// See the [module](self).
+#[derive(SmartDefault)]
 pub(super) struct Guard {
     list: watch::Sender<Arc<AccessList>>,
+    #[default(Mutex::new(RateLimitedLog::per_minute(LOGGED_REFUSALS_PER_MINUTE)))]
     pub refusals: Mutex<RateLimitedLog>,
+    #[default(Mutex::new(RateLimitedLog::per_minute(LOGGED_CALLS_PER_MINUTE)))]
     calls: Mutex<RateLimitedLog>,
-}
-
-impl Default for Guard {
-    fn default() -> Self {
-        Self {
-            list: watch::Sender::default(),
-            refusals: Mutex::new(RateLimitedLog::per_minute(LOGGED_REFUSALS_PER_MINUTE)),
-            calls: Mutex::new(RateLimitedLog::per_minute(LOGGED_CALLS_PER_MINUTE)),
-        }
-    }
 }
 
 impl Guard {
@@ -104,9 +98,7 @@ impl Guard {
         let principal = list.admit(identity).map_err(|refusal| refuse(refusal.into()))?;
         // Callers recognize an older daemon by this status.
         let rule = rule_of(path).ok_or_else(|| Status::unimplemented(""))?;
-        if !rule.roles.contains(&principal.role) {
-            return Err(refuse(wrong_role(&principal, rule.roles, path)));
-        }
+        rule.roles.contains(&principal.role).ok_or_else(|| refuse(wrong_role(&principal, rule.roles, path)))?;
         if rule.is_logged
             && principal.role == Role::Admin
             && let Some(times) = self.calls.lock().count()

@@ -14,6 +14,7 @@ use pando_proto::access::{Principal, Role};
 use pando_proto::methods::{HEALTH_CHECK, rule_of};
 use pando_proto::{Error, MAX_MESSAGE_BYTES, Reason};
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 use tokio::time::Sleep;
 use tonic::Status;
 use tonic::body::Body;
@@ -36,17 +37,14 @@ const SERVICES_OF_FILES: [&str; 2] = ["/pando.mds.v1.NamespaceService/", "/pando
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The budgets of a server.
+#[derive(SmartDefault)]
 pub(super) struct Budgets {
+    #[default(Budget::new(ANSWER_BYTES))]
     answers: Arc<Budget>,
+    #[default(Budget::new(REQUEST_BYTES))]
     requests: Arc<Budget>,
+    #[default(Budget::new(LARGE_REQUEST_BYTES))]
     large_requests: Arc<Budget>,
-}
-
-impl Default for Budgets {
-    fn default() -> Self {
-        let [answers, requests, large_requests] = [ANSWER_BYTES, REQUEST_BYTES, LARGE_REQUEST_BYTES].map(Budget::new);
-        Self { answers, requests, large_requests }
-    }
 }
 
 impl Budgets {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 use pando_proto::access::Identity;
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
@@ -29,31 +30,19 @@ pub struct Peer {
     pub(super) proof: Option<Proof>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, SmartDefault)]
 struct ConnectionState {
     has_closed: AtomicBool,
     /// The server wants to close the connection.
     is_unwanted: AtomicBool,
     reader: AtomicWaker,
     /// The bytes that answers on this connection may still take (R87).
+    #[default(Arc::new(Semaphore::new(CONNECTION_BYTES)))]
     answer_share: Arc<Semaphore>,
     /// The time at which the connection has last taken data.
     progress: Mutex<Option<Instant>>,
     /// A call has said that the connection carries only large data (R134).
     data_signal: Notify,
-}
-
-impl Default for ConnectionState {
-    fn default() -> Self {
-        Self {
-            has_closed: false.into(),
-            is_unwanted: false.into(),
-            reader: AtomicWaker::new(),
-            answer_share: Arc::new(Semaphore::new(CONNECTION_BYTES)),
-            progress: Mutex::default(),
-            data_signal: Notify::new(),
-        }
-    }
 }
 
 impl Peer {

@@ -193,10 +193,8 @@ impl CredentialFile {
         let name = &earlier.identity.name;
         // Sessions belong to their identity, and so do the numbers of daemons.
         if renewed.identity.name != *name {
-            return Err(refused(
-                &self.path,
-                &format!("is not that of {name} any more: put a credential of {name} there"),
-            ));
+            let message = format!("is not that of {name} any more: put a credential of {name} there");
+            return Err(refused(&self.path, &message));
         }
         if earlier.check_server().is_ok() {
             renewed.check_server().map_err(|cause| refused(&self.path, &cause))?;

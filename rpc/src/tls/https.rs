@@ -45,9 +45,7 @@ impl CertificateFile {
     fn load(path: &Path) -> Result<Arc<CertifiedKey>, Error> {
         let refuse =
             |cause: &str| Error::new(Reason::InvalidRequest, format!("--http-cert: {} {cause}", path.display()));
-        if !path.exists() {
-            return Err(refuse("does not exist: check the path"));
-        }
+        path.exists().ok_or_else(|| refuse("does not exist: check the path"))?;
         let pem = read_secret(path).map_err(|cause| refuse(&cause))?;
         let Parts { key, others } = Parts::parse(&pem).map_err(|_| {
             refuse("needs one key without a password, and its certificates: join their PEM files with cat")

@@ -35,10 +35,8 @@ fn choose(listed: Vec<CompletedPart>) -> Result<(Vec<Chosen>, Digest)> {
         }
         let digest = parse_etag(part.e_tag.as_ref().map_or("", ETag::value));
         md5.update(&digest.bits().to_be_bytes());
-        let checksum = Algorithm::ALL
-            .into_iter()
-            .zip(fields!(part))
-            .find_map(|(algorithm, sum)| Some((algorithm, sum.take().filter(|it| !it.is_empty())?)));
+        let mut sums = Algorithm::ALL.into_iter().zip(fields!(part));
+        let checksum = sums.find_map(|(algorithm, sum)| Some((algorithm, sum.take().filter(|it| !it.is_empty())?)));
         chosen.push(Chosen { number, digest, checksum });
     }
     let digest = payload::to_digest(md5, chosen.len() as u32);

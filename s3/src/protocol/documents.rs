@@ -71,11 +71,8 @@ impl Document {
     pub fn receive(&mut self, data: &[u8]) -> Result<()> {
         let Some((copy, deadline)) = &mut self.received else { return Ok(()) };
         copy.extend_from_slice(data);
-        if Instant::now() < *deadline {
-            Ok(())
-        } else {
-            Err(Code::RequestTimeout.because("an XML body must arrive within 30 s"))
-        }
+        let is_in_time = Instant::now() < *deadline;
+        is_in_time.ok_or_else(|| Code::RequestTimeout.because("an XML body must arrive within 30 s"))
     }
 
     /// Checks a body that the library has parsed.

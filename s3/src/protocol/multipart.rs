@@ -121,12 +121,8 @@ pub(super) async fn abort_multipart_upload(
     input: AbortMultipartUploadInput,
 ) -> Result<AbortMultipartUploadOutput> {
     let bucket = call.buckets.get(&input.bucket)?;
-    bucket
-        .managed_upload(Key::to_write(&input.key)?, &input.upload_id)
-        .await?
-        .remove()
-        .await
-        .map(|()| Default::default())
+    let upload = bucket.managed_upload(Key::to_write(&input.key)?, &input.upload_id).await?;
+    upload.remove().await.map(|()| Default::default())
 }
 
 /// Returns the range of a part in a complete object, and the number of its parts. If their sizes are not known, it has one.

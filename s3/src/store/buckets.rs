@@ -26,9 +26,7 @@ impl Buckets {
     }
 
     pub fn get(&self, name: &str) -> Result<Bucket> {
-        if !is_bucket_name(name) {
-            return Err(Code::InvalidBucketName.because(BUCKET_NAME_RULE));
-        }
+        is_bucket_name(name).ok_or_else(|| Code::InvalidBucketName.because(BUCKET_NAME_RULE))?;
         Ok(Bucket { client: self.client.clone(), dir: self.store.root.join(name), store: self.store.clone() })
     }
 
@@ -105,8 +103,7 @@ impl Bucket {
         if !ages.is_empty() {
             self.set_ages(Vec::new()).await?;
         }
-        let outcome =
-            self.remove_empty_tree(tree).await.and_then(|is_gone| is_gone.then_some(()).ok_or_else(not_empty));
+        let outcome = self.remove_empty_tree(tree).await.and_then(|is_gone| is_gone.ok_or_else(not_empty));
         if outcome.is_err() && !ages.is_empty() {
             self.set_ages(ages).await?;
         }

@@ -148,10 +148,8 @@ impl Upload {
             Err(error) if error.code == Code::NoSuchKey => return Ok(None),
             found => found?,
         };
-        Ok(headers
-            .get(SLOT_SIZE_HEADER)
-            .and_then(|it| it.parse().ok())
-            .map(|slot_bytes| SharedFile { attr, slot_bytes }))
+        let slot_bytes = headers.get(SLOT_SIZE_HEADER).and_then(|it| it.parse().ok());
+        Ok(slot_bytes.map(|slot_bytes| SharedFile { attr, slot_bytes }))
     }
 
     /// Returns the shared file for a part that arrives, and creates it for the first one.

@@ -1,6 +1,6 @@
 //! Puts and deletes. The rank makes and removes the parents of a key in the same change (R149).
 
-use pando_client::internal::{Node, in_one_step, last_metadata, making_parents};
+use pando_client::internal::{Node, NoneIf, in_one_step, last_metadata, making_parents};
 use pando_client::{Condition, Digest, Errno, Metadata, PutOptions, SetTime, XattrMode};
 use pando_proto::mds::{Attr, FileKind, MovedFile};
 
@@ -117,10 +117,8 @@ impl Bucket {
 
     /// Returns true if the user may change the file of a key in place.
     pub async fn may_write(&self, key: Key<'_>) -> Result<bool> {
-        match self.client.access(self.path(key.0), MAY_WRITE).await {
-            Err(error) if error.errno() == Errno::EACCES => Ok(false),
-            outcome => Ok(if_present(outcome)?.is_some()),
-        }
+        let checked = self.client.access(self.path(key.0), MAY_WRITE).await;
+        Ok(if_present(checked.none_if(&[Errno::EACCES]))?.flatten().is_some())
     }
 
     /// Gives an object other headers and a new time. Its file keeps its bytes, its owner and its mode.
@@ -131,9 +129,7 @@ impl Bucket {
         mut headers: Headers,
         condition: Option<Condition>,
     ) -> Result<Object> {
-        if !holds_for(condition, &object.attr) {
-            return Err(Error::failed_condition());
-        }
+        holds_for(condition, &object.attr).ok_or_else(Error::failed_condition)?;
         // With the handle, a newer object of the key never gets these headers.
         let file = if_present(self.client.open(self.path(key.0)).await)?.ok_or_else(Error::changing)?;
         if last_metadata(&file)?.tag() != object.attr.tag() {
@@ -211,9 +207,7 @@ impl Bucket {
             if !is_object && (found.entries > 0 || condition.is_some()) {
                 return Ok(false);
             }
-            if !holds_for(condition, &found) {
-                return Err(Error::failed_condition());
-            }
+            holds_for(condition, &found).ok_or_else(Error::failed_condition)?;
             let as_found = unchanged(Some(&found));
             let outcome = match found.entries {
                 0 => self.remove_with_parents(key, as_found).await,

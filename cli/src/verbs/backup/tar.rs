@@ -18,7 +18,7 @@ use pando_fuse::Mount;
 use pando_rpc::procfs;
 use parking_lot::Mutex;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output::text_of;
 
 /// The variable with the default options.
@@ -90,7 +90,7 @@ impl Indexes {
     }
 
     /// Lowers the time in each index to the moment of the snapshot.
-    pub fn set_back_to(&self, moment: SystemTime) -> Result<(), Failure> {
+    pub fn set_back_to(&self, moment: SystemTime) -> Result<()> {
         let moment = moment.duration_since(UNIX_EPOCH).unwrap_or_default();
         let mut outcome = Ok(());
         for Index { path, file } in std::mem::take(&mut *self.files.lock()).into_values() {

@@ -12,53 +12,31 @@ use rustix::fs::{Advice, fadvise, syncfs};
 
 use super::Limits;
 use super::tree::{BLOCK_BYTES, Tree, TreeFile};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 
 /// Begin of the names of all directories that the command creates.
 pub const PREFIX: &str = "pando-bench-";
 const NOBODY: &str = "bench <bench@localhost> 0 +0000";
 
 /// Step of a round. Later steps use the files of earlier ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display, strum::VariantArray)]
+#[strum(serialize_all = "lowercase")]
 pub enum Test {
     Unpack,
     Stat,
     Read,
     List,
+    #[strum(serialize = "git status")]
     GitStatus,
     Copy,
     Remove,
+    #[strum(serialize = "write large")]
     WriteLarge,
+    #[strum(serialize = "read large")]
     ReadLarge,
 }
 
 impl Test {
-    pub const ALL: [Self; 9] = [
-        Self::Unpack,
-        Self::Stat,
-        Self::Read,
-        Self::List,
-        Self::GitStatus,
-        Self::Copy,
-        Self::Remove,
-        Self::WriteLarge,
-        Self::ReadLarge,
-    ];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Unpack => "unpack",
-            Self::Stat => "stat",
-            Self::Read => "read",
-            Self::List => "list",
-            Self::GitStatus => "git status",
-            Self::Copy => "copy",
-            Self::Remove => "remove",
-            Self::WriteLarge => "write large",
-            Self::ReadLarge => "read large",
-        }
-    }
-
     pub fn explanation(self) -> &'static str {
         match self {
             Self::Unpack => "create and write small files, then sync",
@@ -95,7 +73,7 @@ pub struct Side<'a> {
 }
 
 impl<'a> Side<'a> {
-    pub fn create(dir: &Path, tree: &'a Tree, large_file_bytes: u64) -> Result<Self, Failure> {
+    pub fn create(dir: &Path, tree: &'a Tree, large_file_bytes: u64) -> Result<Self> {
         let unique = |number: u32| dir.join(format!("{PREFIX}{}-{number}", std::process::id()));
         let mut root = unique(0);
         // Both directories may be the same one.
@@ -107,7 +85,7 @@ impl<'a> Side<'a> {
     }
 
     /// Runs a step, and returns files or bytes per second. `None` if the step is impossible on this machine.
-    pub fn run(&self, test: Test, limits: &Limits) -> Result<Option<f64>, Failure> {
+    pub fn run(&self, test: Test, limits: &Limits) -> Result<Option<f64>> {
         let limits = &Limits { step: limits.step * test.shares(), ..limits.clone() };
         let outcome = match test {
             Test::Unpack => self.unpack(limits),
@@ -123,7 +101,7 @@ impl<'a> Side<'a> {
         outcome.map(Some)
     }
 
-    fn unpack(&self, limits: &Limits) -> Result<f64, Failure> {
+    fn unpack(&self, limits: &Limits) -> Result<f64> {
         self.sync()?;
         let watch = Stopwatch::start(limits);
         let tree = self.path("tree");
@@ -133,7 +111,7 @@ impl<'a> Side<'a> {
         Ok(watch.rate(created as u64))
     }
 
-    fn read(&self, limits: &Limits) -> Result<f64, Failure> {
+    fn read(&self, limits: &Limits) -> Result<f64> {
         for file in self.files() {
             self.forget_data(&self.path("tree").join(&file.path))?;
         }
@@ -143,7 +121,7 @@ impl<'a> Side<'a> {
         })
     }
 
-    fn list(&self, limits: &Limits) -> Result<f64, Failure> {
+    fn list(&self, limits: &Limits) -> Result<f64> {
         let watch = Stopwatch::start(limits);
         let mut names = 0;
         let mut dirs: Vec<_> = self.files().iter().filter_map(|file| file.path.parent()).collect();
@@ -160,7 +138,7 @@ impl<'a> Side<'a> {
         Ok(watch.rate(names))
     }
 
-    fn copy(&self, limits: &Limits) -> Result<f64, Failure> {
+    fn copy(&self, limits: &Limits) -> Result<f64> {
         self.sync()?;
         let watch = Stopwatch::start(limits);
         let copied = self.create_files(&watch, &self.path("copy"), self.files(), |file| {
@@ -171,7 +149,7 @@ impl<'a> Side<'a> {
     }
 
     /// Removes the unpacked tree. Its copy, and the repository of git, are removed before, and do not count.
-    fn remove(&self, limits: &Limits) -> Result<f64, Failure> {
+    fn remove(&self, limits: &Limits) -> Result<f64> {
         let tree = self.path("tree");
         for other in [self.path("copy"), tree.join(".git")] {
             remove_tree(&other)?;
@@ -196,7 +174,7 @@ impl<'a> Side<'a> {
         Ok(rate)
     }
 
-    fn write_large(&self, limits: &Limits) -> Result<f64, Failure> {
+    fn write_large(&self, limits: &Limits) -> Result<f64> {
         let (path, mut written) = (self.path("large"), 0);
         let watch = Stopwatch::start(limits);
         let failed = |error: io::Error| Failure::local(&path, &error);
@@ -212,7 +190,7 @@ impl<'a> Side<'a> {
         Ok(watch.rate(written))
     }
 
-    fn read_large(&self, limits: &Limits) -> Result<f64, Failure> {
+    fn read_large(&self, limits: &Limits) -> Result<f64> {
         let path = self.path("large");
         self.forget_data(&path)?;
         let failed = |error: io::Error| Failure::local(&path, &error);
@@ -231,7 +209,7 @@ impl<'a> Side<'a> {
         Ok(rate)
     }
 
-    fn git_status(&self, limits: &Limits) -> Result<Option<f64>, Failure> {
+    fn git_status(&self, limits: &Limits) -> Result<Option<f64>> {
         let failed = |error: io::Error| Failure::local("git", &error);
         match self.git(&["init", "-q"], &[]) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -290,7 +268,7 @@ impl<'a> Side<'a> {
         root: &Path,
         files: &[TreeFile],
         data: impl Fn(&TreeFile) -> io::Result<Vec<u8>>,
-    ) -> Result<usize, Failure> {
+    ) -> Result<usize> {
         fs::create_dir(root).map_err(|error| Failure::local(root, &error))?;
         let (mut created, mut dir) = (0, Path::new(""));
         for file in files {
@@ -309,7 +287,7 @@ impl<'a> Side<'a> {
     }
 
     /// Measures a call for each unpacked file.
-    fn each(&self, limits: &Limits, call: impl Fn(&Path, &TreeFile) -> io::Result<()>) -> Result<f64, Failure> {
+    fn each(&self, limits: &Limits, call: impl Fn(&Path, &TreeFile) -> io::Result<()>) -> Result<f64> {
         let watch = Stopwatch::start(limits);
         let mut done = 0;
         for file in self.files() {
@@ -337,14 +315,14 @@ impl<'a> Side<'a> {
     }
 
     /// Makes all changes in this directory durable. A network file system may not hear of syncfs(2), but of fsync(2).
-    fn sync(&self) -> Result<(), Failure> {
+    fn sync(&self) -> Result<()> {
         let dir = File::open(&self.root).map_err(|error| Failure::local(&self.root, &error))?;
         let outcome = syncfs(&dir).map_err(io::Error::from).and_then(|()| dir.sync_all());
         outcome.map_err(|error| Failure::local(&self.root, &error))
     }
 
     /// Removes the data of a file from the page cache. They must be on the disk already.
-    fn forget_data(&self, path: &Path) -> Result<(), Failure> {
+    fn forget_data(&self, path: &Path) -> Result<()> {
         let file = File::open(path).map_err(|error| Failure::local(path, &error))?;
         fadvise(&file, 0, None, Advice::DontNeed).map_err(|error| Failure::local(path, &error.into()))
     }
@@ -358,7 +336,7 @@ impl Drop for Side<'_> {
     }
 }
 
-fn remove_tree(path: &Path) -> Result<(), Failure> {
+fn remove_tree(path: &Path) -> Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Failure::local(path, &error)),
         _ => Ok(()),
@@ -377,7 +355,7 @@ impl<'a> Stopwatch<'a> {
     }
 
     /// Returns whether the step has used its time. Returns an error after a signal.
-    fn is_over(&self) -> Result<bool, Failure> {
+    fn is_over(&self) -> Result<bool> {
         match self.limits.is_stopped.load(Ordering::Relaxed) {
             // The command has seen the signal, and knows the exit code.
             true => Err(Failure::Printed(1)),

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use super::side::Test;
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output;
 
 /// Measured rates. Index 0 is the directory that the user has named, index 1 the one to compare with.
@@ -33,7 +33,7 @@ impl Results {
         self.rates.entry(test).or_default()[dir].push(rate);
     }
 
-    pub fn print(mut self, is_json: bool) -> Result<(), Failure> {
+    pub fn print(mut self, is_json: bool) -> Result<()> {
         let rounds = self.rates.values().map(|[rates, _]| rates.len()).max().unwrap_or(0);
         let medians: Vec<_> =
             std::mem::take(&mut self.rates).into_iter().map(|(test, rates)| (test, rates.map(median))).collect();
@@ -81,7 +81,7 @@ impl Results {
             output::named("path", dir.as_os_str().as_encoded_bytes(), rest)
         };
         json!({
-            "test": test.name(),
+            "test": test.to_string(),
             "unit": if test.counts_bytes() { "bytes/s" } else { "files/s" },
             "dir": side(0),
             "compare": side(1),
@@ -98,7 +98,7 @@ fn row(test: Test, rates: [f64; 2]) -> Vec<String> {
         format!("{rate:>8.decimals$} {unit}")
     };
     vec![
-        test.name().to_owned(),
+        test.to_string(),
         rate(rates[0]),
         rate(rates[1]),
         ratio_text(rates[0] / rates[1]),

@@ -8,14 +8,14 @@ use pando_client::{Client, CloneEnd, CloneInfo, Errno};
 use pando_grammar::duration;
 use serde_json::Value;
 
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output::{self, bytes_text, nanos, object_with, text_of, time_text};
 use crate::session::Session;
 
 /// Clones whose bytes are counted at the same time.
 const PARALLEL_CLONES: usize = 8;
 
-pub async fn run(session: &Session, client: &Client, dir: &Path) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, dir: &Path) -> Result<()> {
     let with_bytes = async |clone: CloneInfo| match client.own_bytes(&clone.path).await {
         Ok(bytes) => Ok(Some((clone, Some(bytes)))),
         Err(error) if error.errno() == Errno::EACCES => Ok(Some((clone, None))),
@@ -35,7 +35,7 @@ pub async fn run(session: &Session, client: &Client, dir: &Path) -> Result<(), F
     output::table(&["CLONE", "SOURCE", "AGE", "CREATOR", "OWN", "EXPIRES"], &rows)
 }
 
-fn print_json(clone: &CloneInfo, bytes: Option<u64>) -> Result<(), Failure> {
+fn print_json(clone: &CloneInfo, bytes: Option<u64>) -> Result<()> {
     let (ends, holder) = match clone.end {
         CloneEnd::At(time) => (Some(nanos(time)), None),
         CloneEnd::AfterSession { session, .. } => (None, Some(session)),

@@ -9,6 +9,7 @@ use pando_proto::mds::{AgeRule, AgeRules, Caller, Expiry, SetExpiryRequest};
 use pando_proto::mon::{self, SquashMode};
 use pando_proto::rights::Right;
 use serde::{Deserialize, Serialize};
+use smart_default::SmartDefault;
 
 /// The number of this format.
 pub const FORMAT: u32 = 1;
@@ -224,17 +225,12 @@ impl From<Level> for Right {
 }
 
 /// A path as text, or as a list of bytes if it is not UTF-8.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize, SmartDefault)]
 #[serde(untagged)]
 pub enum RawPath {
+    #[default]
     Text(String),
     Bytes(Vec<u8>),
-}
-
-impl Default for RawPath {
-    fn default() -> Self {
-        Self::Text(String::new())
-    }
 }
 
 impl From<PathBuf> for RawPath {

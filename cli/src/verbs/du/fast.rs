@@ -2,17 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
+use pando_client::internal::NoneIf;
 use pando_client::{Client, Usage};
 use pando_proto::{Errno, Error};
 
 use super::{Beside, Printer, Totals};
 use crate::args::DuArgs;
-use crate::failure::{Failure, Failures};
+use crate::failure::{Failure, Failures, Result};
 use crate::output;
 use crate::session::Session;
 use crate::verbs::on_each;
 
-pub async fn track(session: &Session, client: &Client, args: &DuArgs) -> Result<(), Failure> {
+pub async fn track(session: &Session, client: &Client, args: &DuArgs) -> Result<()> {
     on_each(&args.paths, async |dir| {
         client.track_usage(dir, args.track).await?;
         session.confirm(output::object_with(dir, [("is_tracked", args.track.into())]))
@@ -20,7 +21,7 @@ pub async fn track(session: &Session, client: &Client, args: &DuArgs) -> Result<
     .await
 }
 
-pub async fn show(client: &Client, args: &DuArgs, json: bool) -> Result<(), Failure> {
+pub async fn show(client: &Client, args: &DuArgs, json: bool) -> Result<()> {
     let mut failures = Failures::default();
     for path in &args.paths {
         let printer = Printer { json, exact: args.bytes, beside: Beside::of(client, path).await };
@@ -45,15 +46,12 @@ async fn show_tree(
     path: &Path,
     levels: usize,
     failures: &mut Failures,
-) -> Result<(), Failure> {
-    let usage = match client.usage(path).await {
-        Ok(usage) => usage.ok_or_else(not_counted)?,
-        Err(error) if error.errno() == Errno::ENOTDIR => {
-            let totals = Totals { bytes: client.symlink_metadata(path).await?.len(), files: 1, directories: 0 };
-            return printer.print(path, totals, Some(true));
-        }
-        Err(error) => return Err(error.into()),
+) -> Result<()> {
+    let Some(usage) = client.usage(path).await.none_if(&[Errno::ENOTDIR])? else {
+        let totals = Totals { bytes: client.symlink_metadata(path).await?.len(), files: 1, directories: 0 };
+        return printer.print(path, totals, Some(true));
     };
+    let usage = usage.ok_or_else(not_counted)?;
     let mut stack = vec![Open { path: path.to_owned(), usage, levels }];
     while let Some(Open { path, usage, levels }) = stack.pop() {
         if levels == 0 || usage.directories < 2 {

@@ -13,13 +13,13 @@ use pando_proto::mon::CheckEvent;
 use pando_proto::{Epoch, Errno, Error, Reason};
 use serde_json::json;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output;
 use crate::session::{Session, finish};
 use crate::verbs::on_each;
 
 /// Prints the steps of a plan.
-pub fn print_plan(plan: &Plan, is_json: bool) -> Result<(), Failure> {
+pub fn print_plan(plan: &Plan, is_json: bool) -> Result<()> {
     let print = |(word, text): (&str, &str), path: &[u8], from: Option<&[u8]>| {
         if !is_json {
             return output::line(format!("plan: {}: {text}", output::shown(path)));
@@ -40,7 +40,7 @@ pub fn print_plan(plan: &Plan, is_json: bool) -> Result<(), Failure> {
 }
 
 /// Carries out the plan of a check. Returns true if anything has changed.
-pub async fn carry_out(session: &Session, pools: &Pools, report: &Report) -> Result<bool, Failure> {
+pub async fn carry_out(session: &Session, pools: &Pools, report: &Report) -> Result<bool> {
     let Report { plan, loss_number, .. } = report;
     let admin = session.admin()?;
     let mut map_epoch = Epoch(0);
@@ -63,7 +63,7 @@ pub async fn carry_out(session: &Session, pools: &Pools, report: &Report) -> Res
     Ok(applied.count > 0)
 }
 
-async fn move_all(client: &Client, moves: &[Move]) -> Result<(), Failure> {
+async fn move_all(client: &Client, moves: &[Move]) -> Result<()> {
     let prepared = prepare_lost_and_found(client).await;
     for Move { from, to } in moves {
         let moved = match &prepared {
@@ -96,11 +96,11 @@ async fn prepare_lost_and_found(client: &Client) -> Result<(), Error> {
 }
 
 /// Accepts the lost parts of files.
-pub async fn accept(session: &Session, client: &Client, paths: &[PathBuf]) -> Result<(), Failure> {
+pub async fn accept(session: &Session, client: &Client, paths: &[PathBuf]) -> Result<()> {
     on_each(paths, async |path| accept_one(client, path, session.json).await).await
 }
 
-async fn accept_one(client: &Client, path: &Path, is_json: bool) -> Result<(), Failure> {
+async fn accept_one(client: &Client, path: &Path, is_json: bool) -> Result<()> {
     let bytes = match client.get_xattr(path, LOST_BYTES_XATTR).await {
         Err(error) if error.errno() == Errno::ENODATA => {
             let text = "this is no file with lost parts, or `pando fsck --repair --yes` has not marked it yet";

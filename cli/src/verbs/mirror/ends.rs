@@ -6,7 +6,7 @@ use pando_client::{Client, Errno};
 use pando_mirror::End;
 
 use crate::args::MirrorArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output::text_of;
 use crate::{snapshot_paths, subtrees};
 
@@ -16,7 +16,7 @@ pub fn cluster_of_target(args: &MirrorArgs) -> String {
 }
 
 /// Resolves the symlinks in a path whose last names need not exist.
-async fn resolved(client: &Client, path: &Path) -> Result<PathBuf, Failure> {
+async fn resolved(client: &Client, path: &Path) -> Result<PathBuf> {
     for start in path.ancestors() {
         match subtrees::without_links(client, start).await {
             Err(failure) if failure.errno() == Some(Errno::ENOENT) => {}
@@ -29,7 +29,7 @@ async fn resolved(client: &Client, path: &Path) -> Result<PathBuf, Failure> {
 }
 
 /// Refuses a directory below the target of another mirror, as far as the credential may look there.
-async fn check_outside_of_targets(client: &Client, cluster: &str, dir: &Path) -> Result<(), Failure> {
+async fn check_outside_of_targets(client: &Client, cluster: &str, dir: &Path) -> Result<()> {
     for above in dir.ancestors().skip(1) {
         if pando_mirror::is_target(client, above).await? {
             let [dir, above] = [dir, above].map(text_of);
@@ -42,7 +42,7 @@ async fn check_outside_of_targets(client: &Client, cluster: &str, dir: &Path) ->
 }
 
 /// Finds the target. Creates it if only its last name is missing.
-pub async fn open_target(source: &Client, target: &Client, args: &MirrorArgs) -> Result<End, Failure> {
+pub async fn open_target(source: &Client, target: &Client, args: &MirrorArgs) -> Result<End> {
     let dir = &args.target.dir;
     let cluster = cluster_of_target(args);
     let at_target = |failure: Failure| failure.at(&Path::new(&cluster).join(dir.strip_prefix("/").unwrap_or(dir)));
@@ -67,10 +67,8 @@ pub async fn open_target(source: &Client, target: &Client, args: &MirrorArgs) ->
     match End::open(target, &cluster, dir).await {
         Err(error) if error.errno() == Some(Errno::ENOENT) => {
             let hint = "create the directory above it with `pando mkdir -p`";
-            target
-                .create_dir_with_mode(dir, 0o700)
-                .await
-                .map_err(|it| at_target(it.into()).hint(Errno::ENOENT, hint))?;
+            let created = target.create_dir_with_mode(dir, 0o700).await;
+            created.map_err(|it| at_target(it.into()).hint(Errno::ENOENT, hint))?;
             Ok(End::open(target, &cluster, dir).await?)
         }
         found => found.map_err(|error| crate::mount_paths::explain_symlink(error.into())),

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::args::MirrorArgs;
-use crate::failure::{Failure, print_note};
+use crate::failure::{Failure, Result, print_note};
 use crate::output::{self, bytes_text};
 use crate::progress::Progress;
 use crate::session::Session;
@@ -46,7 +46,7 @@ pub struct Report {
 
 impl Report {
     /// Serves the metrics until the process ends, if the arguments name a port.
-    pub async fn serve(self: &Arc<Self>, session: &Session, args: &MirrorArgs) -> Result<(), Failure> {
+    pub async fn serve(self: &Arc<Self>, session: &Session, args: &MirrorArgs) -> Result<()> {
         let flags = HttpFlags { http: args.http.clone(), http_name: None, http_cert: args.http_cert.clone() };
         let http = flags.parse(0).map_err(Failure::Usage)?;
         let cure = "the metrics of a secured mirror need TLS: add --http-cert FILE, or use --http 127.0.0.1:PORT";

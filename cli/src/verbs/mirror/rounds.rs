@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::ends;
 use super::report::{Report, print_lock_wait};
 use crate::args::MirrorArgs;
-use crate::failure::{Failure, UNREACHABLE};
+use crate::failure::{Failure, Result, UNREACHABLE};
 use crate::interrupts::Interrupts;
 use crate::session::{Session, finish};
 
@@ -65,7 +65,7 @@ struct Rounds<'a> {
     failure_count: u32,
 }
 
-pub async fn run(source: &Session, args: &MirrorArgs) -> Result<(), Failure> {
+pub async fn run(source: &Session, args: &MirrorArgs) -> Result<()> {
     let report = Arc::new(Report::default());
     report.serve(source, args).await?;
     let options = Options {
@@ -97,7 +97,7 @@ pub async fn run(source: &Session, args: &MirrorArgs) -> Result<(), Failure> {
 }
 
 impl Rounds<'_> {
-    async fn repeat(&mut self) -> Result<(), Failure> {
+    async fn repeat(&mut self) -> Result<()> {
         loop {
             let Err(stop) = Box::pin(self.attempt()).await else { return Ok(()) };
             self.end_sessions().await;
@@ -167,7 +167,7 @@ impl Rounds<'_> {
         }
     }
 
-    async fn connect(&mut self) -> Result<(End, End), Failure> {
+    async fn connect(&mut self) -> Result<(End, End)> {
         self.clients.push(self.source.client_of(PROGRAM).await?);
         let source = End::open(&self.clients[0], "", &self.args.source).await?;
         let target = self.connect_target().await;
@@ -180,7 +180,7 @@ impl Rounds<'_> {
         Ok((source, target?))
     }
 
-    async fn connect_target(&mut self) -> Result<End, Failure> {
+    async fn connect_target(&mut self) -> Result<End> {
         let cluster = ends::cluster_of_target(self.args);
         let at_target = |failure: Failure| match failure.errno() {
             Some(errno) => {

@@ -8,12 +8,12 @@ use pando_fuse::MountEntry;
 use pando_fuse::supervisor::{Update, UpdateOutcome as Outcome, open_program, request_update};
 
 use crate::args::{MountArgs, UpdateMountArgs};
-use crate::failure::{Failure, Failures};
+use crate::failure::{Failure, Failures, Result};
 use crate::output;
 use crate::session::Session;
 use crate::verbs::umount;
 
-pub async fn run(session: &Session, args: UpdateMountArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: UpdateMountArgs) -> Result<()> {
     let named = args.program.as_deref().unwrap_or(Path::new("/proc/self/exe"));
     let program = open_program(named).map_err(|error| Failure::local(named, &error))?;
     let request = Update {
@@ -32,30 +32,26 @@ pub async fn run(session: &Session, args: UpdateMountArgs) -> Result<(), Failure
     let mut failures = Failures::default();
     for ((dir, _), outcome) in mounts.iter().zip(outcomes) {
         let dir = output::shown(dir.as_os_str().as_encoded_bytes());
-        let print = |object: serde_json::Value, text: String| {
-            output::line(&if session.json { object.to_string() } else { text })
-        };
         failures.note(match outcome {
-            Ok(Outcome::Updated(version)) => print(
+            Ok(Outcome::Updated(version)) => session.report(
                 serde_json::json!({"dir": dir, "version": version}),
                 format!("{dir} is updated, and runs version {version}."),
             ),
-            Ok(Outcome::Left(reason)) if args.all => {
-                print(serde_json::json!({"dir": dir, "skipped": reason}), format!("{dir} is skipped: {reason}."))
-            }
+            Ok(Outcome::Left(reason)) if args.all => session
+                .report(serde_json::json!({"dir": dir, "skipped": reason}), format!("{dir} is skipped: {reason}.")),
             Ok(Outcome::Left(reason)) | Err(reason) => Err(Failure::Local(format!("{dir} is not updated: {reason}"))),
         })?;
     }
     failures.finish()
 }
 
-fn own_mounts() -> Result<Vec<(PathBuf, MountEntry)>, Failure> {
+fn own_mounts() -> Result<Vec<(PathBuf, MountEntry)>> {
     let user = rustix::process::geteuid();
     let mut mounts = MountEntry::all().map_err(|error| Failure::local("/proc", &error))?;
     mounts.retain(|entry| entry.is_pando() && (user.is_root() || entry.owner == Some(user.as_raw())));
     Ok(mounts.into_iter().map(|entry| (entry.point.clone(), entry)).collect())
 }
 
-fn find(dir: &Path) -> Result<(PathBuf, MountEntry), Failure> {
+fn find(dir: &Path) -> Result<(PathBuf, MountEntry)> {
     Ok((dir.to_owned(), umount::check_is_pando(dir)?))
 }

@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::args::MountArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::interrupts::Interrupts;
 use crate::session::Session;
 
@@ -42,7 +42,7 @@ fn without_supervisor(error: io::Error) -> Failure {
     Failure::local("the supervisor of the mount", &error)
 }
 
-pub async fn run(session: &Session, args: MountArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: MountArgs) -> Result<()> {
     let link = Link::of_standard_input().map_err(without_supervisor)?;
     // If the supervisor has died before this call, the first message fails.
     let _ = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
@@ -97,7 +97,7 @@ async fn exit_with(link: &Link, report: Report, code: i32) -> ! {
     std::process::exit(code)
 }
 
-async fn mount(link: &Link, Wanted { args, mons, source, options }: &Wanted) -> Result<Mount, Failure> {
+async fn mount(link: &Link, Wanted { args, mons, source, options }: &Wanted) -> Result<Mount> {
     let log_file = super::open_log_file(args)?;
     let mount = tokio::select! {
         mount = Mount::start_lasting(mons, source, &args.dir, options) => mount.map_err(|error| super::start_failure(error, source))?,

@@ -10,7 +10,7 @@ use pando_proto::{Epoch, Error, OsdId, PgId, PoolId, Reason};
 use serde_json::json;
 
 use super::{known_osds, listed};
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output;
 use crate::session::Session;
 
@@ -37,7 +37,7 @@ impl Choice {
     }
 }
 
-pub async fn run(session: &Session, osds: &[u32], accept_data_loss: bool) -> Result<(), Failure> {
+pub async fn run(session: &Session, osds: &[u32], accept_data_loss: bool) -> Result<()> {
     let map = session.mon()?.get_map(Epoch(0)).await?;
     let lost = known_osds(&map, osds)?;
     if let Some(running) = lost.iter().find(|osd| map.osds[osd].up) {
@@ -120,7 +120,7 @@ fn other_down_osds(choices: &[Choice]) -> BTreeSet<OsdId> {
     choices.iter().flat_map(|choice| choice.down.iter().copied()).collect()
 }
 
-fn print_json(choices: &[Choice], is_accepted: bool) -> Result<(), Failure> {
+fn print_json(choices: &[Choice], is_accepted: bool) -> Result<()> {
     choices.iter().try_for_each(|choice| {
         output::object(json!({
             "pool": choice.pg.pool.0,
@@ -133,7 +133,7 @@ fn print_json(choices: &[Choice], is_accepted: bool) -> Result<(), Failure> {
     })
 }
 
-fn print_text(choices: &[Choice], lost: &BTreeSet<OsdId>, is_accepted: bool) -> Result<(), Failure> {
+fn print_text(choices: &[Choice], lost: &BTreeSet<OsdId>, is_accepted: bool) -> Result<()> {
     let lost = listed(lost);
     if choices.is_empty() {
         let next = if is_accepted { "Removed" } else { "Nothing was changed: `pando osd rm` removes" };

@@ -7,14 +7,14 @@ use pando_proto::{Epoch, Error, OsdId, PgId, Reason};
 use serde_json::json;
 
 use super::{known_osds, listed};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output;
 use crate::session::Session;
 
 /// Exit code if placement groups would fail.
 const NOT_OK: u8 = 1;
 
-pub async fn run(session: &Session, osds: &[u32], hosts: &[String]) -> Result<(), Failure> {
+pub async fn run(session: &Session, osds: &[u32], hosts: &[String]) -> Result<()> {
     let map = session.mon()?.get_map(Epoch(0)).await?;
     // A script that waits for the answer must be able to tell a wrong name from "not OK".
     let usage = |error: Error| Failure::Usage(error.message.to_string());

@@ -9,7 +9,7 @@ use pando_proto::{Epoch, Error, OsdId, Reason, mon};
 use serde_json::json;
 
 use super::{known_osds, listed};
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output::{self, bytes_text};
 use crate::session::Session;
 
@@ -77,12 +77,7 @@ impl Forecast {
     }
 }
 
-pub async fn run(
-    session: &Session,
-    request: mon::SetOsdsRequest,
-    is_dry_run: bool,
-    is_forced: bool,
-) -> Result<(), Failure> {
+pub async fn run(session: &Session, request: mon::SetOsdsRequest, is_dry_run: bool, is_forced: bool) -> Result<()> {
     let admin = session.admin()?;
     let mut map = std::sync::Arc::unwrap_or_clone(session.mon()?.get_map(Epoch(0)).await?);
     let osds = known_osds(&map, &request.osd_ids)?;

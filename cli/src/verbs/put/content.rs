@@ -11,7 +11,7 @@ use bytes::Bytes;
 use pando_client::internal::copy::{DataSource, copy_data};
 use tokio::io::AsyncWriteExt as _;
 
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::sparse;
 use crate::tree_copy::CHUNKS;
 
@@ -33,7 +33,7 @@ impl LocalFile {
     }
 
     /// Reads a range. The result is shorter if the file ends before.
-    pub async fn read(&self, offset: u64, length: u64) -> Result<Bytes, Failure> {
+    pub async fn read(&self, offset: u64, length: u64) -> Result<Bytes> {
         let file = Arc::clone(&self.file);
         let read = move || read_range(&file, offset, length as usize);
         let data = if length <= SHORT_READ_BYTES {
@@ -44,7 +44,7 @@ impl LocalFile {
         data.map_err(|error| self.failure(&error))
     }
 
-    pub fn has_holes(&self) -> Result<bool, Failure> {
+    pub fn has_holes(&self) -> Result<bool> {
         sparse::has_holes(&self.file, self.size).map_err(|error| self.failure(&error))
     }
 }
@@ -54,7 +54,7 @@ impl DataSource<Failure> for LocalFile {
         self.size
     }
 
-    async fn data_ranges(&self) -> Result<Vec<Range<u64>>, Failure> {
+    async fn data_ranges(&self) -> Result<Vec<Range<u64>>> {
         let mut ranges = Vec::new();
         let mut offset = 0;
         while offset < self.size
@@ -66,11 +66,11 @@ impl DataSource<Failure> for LocalFile {
         Ok(ranges)
     }
 
-    async fn read(&self, range: Range<u64>) -> Result<Bytes, Failure> {
+    async fn read(&self, range: Range<u64>) -> Result<Bytes> {
         LocalFile::read(self, range.start, range.end - range.start).await
     }
 
-    async fn check_whole(&self, was_short: bool) -> Result<(), Failure> {
+    async fn check_whole(&self, was_short: bool) -> Result<()> {
         if was_short || self.file.metadata().map_err(|error| self.failure(&error))?.len() < self.size {
             return Err(self.failure(&std::io::Error::other("was truncated during the copy: copy it again")));
         }
@@ -104,7 +104,7 @@ pub enum Content {
 
 impl Content {
     /// The number of bytes to write. 0 if it is not known, or if the file has holes.
-    pub fn size_hint(&self) -> Result<u64, Failure> {
+    pub fn size_hint(&self) -> Result<u64> {
         match self {
             Self::Whole(data) => Ok(data.len() as u64),
             Self::Chunks(file) if !file.has_holes()? => Ok(file.size),
@@ -113,7 +113,7 @@ impl Content {
     }
 
     /// Writes the content to a new file in the cluster. A part of it may stay in the file's buffer.
-    pub async fn write_to(self, to: &mut pando_client::File) -> Result<(), Failure> {
+    pub async fn write_to(self, to: &mut pando_client::File) -> Result<()> {
         match self {
             Self::Whole(data) => to.write_all(&data).await.map_err(cluster_error),
             Self::Chunks(file) => copy_data(&file, to, CHUNKS).await,
@@ -122,7 +122,7 @@ impl Content {
     }
 }
 
-async fn copy_pipe(source: Option<LocalFile>, to: &mut pando_client::File) -> Result<(), Failure> {
+async fn copy_pipe(source: Option<LocalFile>, to: &mut pando_client::File) -> Result<()> {
     loop {
         let file = source.as_ref().map(|source| Arc::clone(&source.file));
         let reading = tokio::task::spawn_blocking(move || {

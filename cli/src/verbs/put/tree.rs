@@ -12,7 +12,7 @@ use rustix::fs::FileType;
 
 use super::{Links, Put};
 use crate::attributes::Attributes;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::progress::Progress;
 use crate::tree_copy::{Listing, TreeCopy, copy_all};
 use crate::walk::LocalDir;
@@ -33,7 +33,7 @@ pub struct Entry {
 }
 
 /// Copies a directory. `remote` is the path of its copy.
-pub async fn copy(put: &Put, local: &Path, remote: &Path) -> Result<(), Failure> {
+pub async fn copy(put: &Put, local: &Path, remote: &Path) -> Result<()> {
     let top = LocalDir::open(local).map_err(|error| Failure::local(local, &error))?;
     count_in_background(&put.report.progress, local);
     // A symlink is accepted for the directory that the user has named, as with `cp`.
@@ -50,14 +50,14 @@ pub async fn copy(put: &Put, local: &Path, remote: &Path) -> Result<(), Failure>
 impl TreeCopy for Put {
     type Entry = Entry;
 
-    async fn directory(&self, entry: Entry) -> Result<Listing<Entry>, Failure> {
+    async fn directory(&self, entry: Entry) -> Result<Listing<Entry>> {
         let Entry { parent, name } = entry;
         let (from, to) = (parent.from.join(&name), parent.to.join(&name));
         let dir = parent.dir.open_dir(&name).map_err(|error| Failure::local(&from, &error))?;
         self.create_directory(dir, from, to, false).await
     }
 
-    async fn file(&self, entry: Entry) -> Result<(), Failure> {
+    async fn file(&self, entry: Entry) -> Result<()> {
         let Entry { parent, name } = entry;
         let (from, to) = (parent.from.join(&name), parent.to.join(&name));
         let local = |error| Failure::local(&from, &error);
@@ -85,7 +85,7 @@ impl TreeCopy for Put {
         Ok(())
     }
 
-    async fn set_attributes(&self, copy: PathBuf, attributes: Attributes) -> Result<(), Failure> {
+    async fn set_attributes(&self, copy: PathBuf, attributes: Attributes) -> Result<()> {
         attributes.set_in_cluster(&self.client, &copy, false).await
     }
 }
@@ -98,7 +98,7 @@ impl Put {
         from: PathBuf,
         to: PathBuf,
         follow: bool,
-    ) -> Result<Listing<Entry>, Failure> {
+    ) -> Result<Listing<Entry>> {
         let local = |error| Failure::local(&from, &error);
         let found = dir.metadata().map_err(local)?;
         let attributes = self.preserve.then(|| dir.attributes()).transpose().map_err(local)?;
@@ -132,7 +132,7 @@ impl Put {
     }
 
     /// Reports something that cannot be copied, such as a socket.
-    fn leave_out(&self, from: &Path) -> Result<(), Failure> {
+    fn leave_out(&self, from: &Path) -> Result<()> {
         let text = format!("{}: neither file, directory nor symlink, left out", crate::output::text_of(from));
         self.report.warn(Failure::Local(text))
     }
@@ -140,7 +140,7 @@ impl Put {
 
 /// Creates a directory, or finds it. Returns true if it is new. With `follow`, a symlink to a directory is accepted:
 /// see [`Links::Follow`].
-async fn make_directory(client: &Client, to: &Path, mode: u32, follow: bool) -> Result<bool, Failure> {
+async fn make_directory(client: &Client, to: &Path, mode: u32, follow: bool) -> Result<bool> {
     let found = match client.create_dir_with_mode(to, mode).await {
         Err(error) if error.errno() == Errno::EEXIST && follow => client.metadata(to).await?,
         Err(error) if error.errno() == Errno::EEXIST => client.symlink_metadata(to).await?,

@@ -8,7 +8,7 @@ use pando_launcher::namespaces::TemporaryDir;
 use pando_launcher::{Addresses, Job, OnLeftovers, Server, git_settings, list_ahead};
 
 use crate::args::RunArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::verbs::job::{BASE_VARIABLE, OWN_FAILURE};
 
 fn own_failure(error: io::Error) -> Failure {
@@ -16,7 +16,7 @@ fn own_failure(error: io::Error) -> Failure {
 }
 
 /// Returns the exit code.
-pub fn run(args: &RunArgs, at: &Path) -> Result<u8, Failure> {
+pub fn run(args: &RunArgs, at: &Path) -> Result<u8> {
     let mut server = Server::start().map_err(own_failure)?;
     let [Some(number), Some(base), Some(temporary), Some(entries)] = [(); 4].map(|()| server.read_word()) else {
         return await_end(server).and(Ok(OWN_FAILURE));
@@ -67,7 +67,7 @@ fn enter<'a>(
 }
 
 /// Waits until the server has ended. It has printed its own failure.
-fn await_end(server: Server) -> Result<(), Failure> {
+fn await_end(server: Server) -> Result<()> {
     match server.await_end(OWN_FAILURE).map_err(own_failure)? {
         status if status.success() => Ok(()),
         status if status.code() == Some(OWN_FAILURE.into()) => Err(Failure::Printed(OWN_FAILURE)),

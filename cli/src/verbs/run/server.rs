@@ -13,7 +13,7 @@ use pando_launcher::{JobProcesses, MountNamespace, isolation};
 use tokio::sync::mpsc;
 
 use crate::args::RunArgs;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::interrupts::Interrupts;
 use crate::session::Session;
 use crate::verbs::job::{Printer, Site, options, start, while_parent_lives};
@@ -28,7 +28,7 @@ enum Ending {
     Failed,
 }
 
-pub fn run(session: &Session, args: &RunArgs, at: &Path) -> Result<(), Failure> {
+pub fn run(session: &Session, args: &RunArgs, at: &Path) -> Result<()> {
     let options = options(&args.tree)?;
     let _ = rustix::process::setsid();
     mount::outlive_file_size_limit();
@@ -72,7 +72,7 @@ struct Job<'a> {
     temporary: &'a Path,
 }
 
-async fn serve(session: &Session, job: Job<'_>) -> Result<(), Failure> {
+async fn serve(session: &Session, job: Job<'_>) -> Result<()> {
     let args = job.args;
     let site = Site { at: job.at, users: job.users, options: &job.options, command: &args.command };
     let local = while_front_lives(&job, start(session, &args.tree, site, args.promote)).await?;
@@ -112,7 +112,7 @@ async fn serve(session: &Session, job: Job<'_>) -> Result<(), Failure> {
 }
 
 /// Gives up some work when a signal has ended the front.
-async fn while_front_lives<T>(job: &Job<'_>, work: impl Future<Output = Result<T, JobError>>) -> Result<T, Failure> {
+async fn while_front_lives<T>(job: &Job<'_>, work: impl Future<Output = Result<T, JobError>>) -> Result<T> {
     while_parent_lives(|| job.processes.is_front_the_parent(), work).await
 }
 

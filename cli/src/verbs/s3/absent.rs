@@ -3,18 +3,18 @@
 use std::net::SocketAddr;
 
 use crate::args::s3::S3Command;
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::session::Session;
 
 /// A gateway, which this program cannot have.
 pub enum Running {}
 
-pub async fn run(_session: &Session, _command: S3Command) -> Result<(), Failure> {
+pub async fn run(_session: &Session, _command: S3Command) -> Result<()> {
     Err(Failure::without_gateway())
 }
 
 impl Running {
-    pub async fn beside_cluster(_session: &Session, _listen: SocketAddr, _is_trusted: bool) -> Result<Self, Failure> {
+    pub async fn beside_cluster(_session: &Session, _listen: SocketAddr, _is_trusted: bool) -> Result<Self> {
         Err(Failure::without_gateway())
     }
 
@@ -22,7 +22,7 @@ impl Running {
         match *self {}
     }
 
-    pub fn announce(&self) -> Result<(), Failure> {
+    pub fn announce(&self) -> Result<()> {
         match *self {}
     }
 

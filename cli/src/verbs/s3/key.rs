@@ -7,11 +7,11 @@ use pando_s3::{Key, KeyDirectory};
 use serde_json::{Value, json};
 
 use crate::args::s3::S3KeyCommand;
-use crate::failure::{Failure, Failures, print_note};
+use crate::failure::{Failure, Failures, Result, print_note};
 use crate::output;
 use crate::session::Session;
 
-pub fn run(session: &Session, dir: &KeyDirectory, command: S3KeyCommand) -> Result<(), Failure> {
+pub fn run(session: &Session, dir: &KeyDirectory, command: S3KeyCommand) -> Result<()> {
     match command {
         S3KeyCommand::Add { name, with, as_user } => {
             let (uid, gid) = session.ids();
@@ -49,12 +49,12 @@ pub fn run(session: &Session, dir: &KeyDirectory, command: S3KeyCommand) -> Resu
     }
 }
 
-fn describe(name: &str, key: &Key) -> Result<Value, Failure> {
+fn describe(name: &str, key: &Key) -> Result<Value> {
     let credential = key.credential.as_deref().map(identity_in).transpose()?.map(|identity| identity.name.to_string());
     Ok(json!({ "name": name, "access_key": key.access_key, "user": key.user_text(), "credential": credential }))
 }
 
-fn list(session: &Session, dir: &KeyDirectory) -> Result<(), Failure> {
+fn list(session: &Session, dir: &KeyDirectory) -> Result<()> {
     let mut failures = Failures::default();
     let mut keys = Vec::new();
     for (name, key) in dir.read_all().map_err(Failure::Local)? {

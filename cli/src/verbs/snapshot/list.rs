@@ -6,11 +6,11 @@ use pando_client::{Client, Snapshot, SnapshotList, SnapshotVersion, SnapshotVers
 use pando_proto::Errno;
 
 use super::{print_json, print_schedule};
-use crate::failure::Failure;
+use crate::failure::{Failure, Result};
 use crate::output::{self, bytes_text, nanos, object_with, text_of, time_text};
 use crate::session::Session;
 
-pub async fn run(session: &Session, client: &Client, path: Option<&Path>) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, path: Option<&Path>) -> Result<()> {
     let Some(path) = path else {
         let lists = client.all_snapshots().await?;
         if !session.json && lists.iter().all(|list| list.snapshots.is_empty()) {
@@ -55,7 +55,7 @@ fn absence_text(above: &SnapshotVersions) -> String {
     )
 }
 
-fn print_lists(session: &Session, lists: &[SnapshotList]) -> Result<(), Failure> {
+fn print_lists(session: &Session, lists: &[SnapshotList]) -> Result<()> {
     let mut all = lists.iter().flat_map(|list| list.snapshots.iter().map(|snapshot| (&list.path, snapshot)));
     if session.json {
         all.try_for_each(|(dir, snapshot)| print_json(dir, snapshot))?;
@@ -79,7 +79,7 @@ fn row(dir: &Path, snapshot: &Snapshot) -> Vec<String> {
     [text_of(dir), snapshot.name.clone(), created].into_iter().chain(held).chain([ends]).collect()
 }
 
-fn print_schedule_state(session: &Session, list: &SnapshotList) -> Result<(), Failure> {
+fn print_schedule_state(session: &Session, list: &SnapshotList) -> Result<()> {
     let Some(schedule) = list.schedule else { return Ok(()) };
     if session.json {
         let fields = [
@@ -101,7 +101,7 @@ fn print_schedule_state(session: &Session, list: &SnapshotList) -> Result<(), Fa
 }
 
 /// Prints the versions of a path. Their JSON has no `name`, so that no script takes them for snapshots of the path itself.
-fn print_versions(session: &Session, path: &Path, versions: &[SnapshotVersion]) -> Result<(), Failure> {
+fn print_versions(session: &Session, path: &Path, versions: &[SnapshotVersion]) -> Result<()> {
     if session.json {
         return versions.iter().try_for_each(|SnapshotVersion { dir, snapshot, path, metadata, .. }| {
             let fields = [

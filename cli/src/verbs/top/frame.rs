@@ -7,7 +7,7 @@ use pando_proto::mon::{
 };
 use pando_proto::{ClientId, Error, OsdId, Rank, SubtreeId};
 
-use crate::output::{self, bytes_text, latency_text, share_text};
+use crate::output::{self, bytes_text, latency_text, or_dash, share_text};
 use crate::verbs::slow::{describe_wait, main_causes};
 
 /// Largest number of sentences below the verdict.
@@ -123,10 +123,6 @@ fn tables(activity: &GetActivityResponse) -> [Table; 4] {
     ]
 }
 
-fn or_dash(text: Option<String>) -> String {
-    text.unwrap_or_else(|| "-".to_owned())
-}
-
 /// Returns the requests, the read bytes, the written bytes and the p99.
 fn traffic_cells(traffic: Option<Traffic>) -> [String; 4] {
     [
@@ -169,19 +165,8 @@ fn osd_row(osd: &OsdActivity) -> Row {
     };
     let used = osd.used_bytes.map(|used| format!("{:.0} %", 100.0 * used as f64 / osd.total_bytes.max(1) as f64));
     let [requests, read, written, p99] = traffic_cells(osd.traffic);
-    (
-        emphasis,
-        vec![
-            OsdId(osd.id).to_string(),
-            osd.state.clone(),
-            or_dash(used),
-            requests,
-            read,
-            written,
-            p99,
-            osd.host.clone(),
-        ],
-    )
+    let name = OsdId(osd.id).to_string();
+    (emphasis, vec![name, osd.state.clone(), or_dash(used), requests, read, written, p99, osd.host.clone()])
 }
 
 fn subtree_row(subtree: &SubtreeActivity) -> Row {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use pando_client::{Client, Errno, PlannedEntry, RestoreChoice, RestoreOptions, RestorePlan, Restored};
 
 use crate::args::RestoreArgs;
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::output::{self, bytes_text, nanos, object_with, text_of, time_text};
 use crate::progress::Progress;
 use crate::session::Session;
@@ -14,7 +14,7 @@ use crate::session::Session;
 /// Names of one kind that a report lists.
 const MAX_NAMED_ENTRIES: usize = 20;
 
-pub async fn run(session: &Session, client: &Client, args: RestoreArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, client: &Client, args: RestoreArgs) -> Result<()> {
     let mut options = RestoreOptions::default();
     options.since = args.since.unwrap_or(options.since);
     options.of_all_programs = args.since.is_some();
@@ -71,7 +71,7 @@ fn program_text(entry: &PlannedEntry) -> Option<String> {
 }
 
 /// Prints the names that are left out for a reason that the user can overrule, each with the command that restores it.
-fn print_commands(entries: &[PlannedEntry], args: &RestoreArgs, destination: &Path) -> Result<(), Failure> {
+fn print_commands(entries: &[PlannedEntry], args: &RestoreArgs, destination: &Path) -> Result<()> {
     let word_for = |path: &Path| quoted(&text_of(path));
     let reasons = [
         (
@@ -126,7 +126,7 @@ fn quoted(word: &str) -> String {
     shlex::try_quote(word).unwrap_or(word.into()).into_owned()
 }
 
-fn print_plan(session: &Session, plan: &RestorePlan<'_>) -> Result<(), Failure> {
+fn print_plan(session: &Session, plan: &RestorePlan<'_>) -> Result<()> {
     let mut entries: Vec<PlannedEntry> = plan.entries().collect();
     entries.sort_by(|one, other| one.path.cmp(&other.path));
     if session.json {
@@ -152,7 +152,7 @@ fn print_plan(session: &Session, plan: &RestorePlan<'_>) -> Result<(), Failure> 
     output::table(&["PLAN", "DELETED (UTC)", "BY", "PATH"], &entries.iter().map(row).collect::<Vec<_>>())
 }
 
-fn print_counts(session: &Session, path: &Path, restored: &Restored, is_dry_run: bool) -> Result<(), Failure> {
+fn print_counts(session: &Session, path: &Path, restored: &Restored, is_dry_run: bool) -> Result<()> {
     let Restored { files, directories, bytes, existing, older, forbidden, of_others, separate, changed_owners, .. } =
         *restored;
     if session.json {
@@ -192,10 +192,8 @@ fn print_counts(session: &Session, path: &Path, restored: &Restored, is_dry_run:
         ),
         (changed_owners, "Restored with another owner or group"),
     ];
-    notes
-        .into_iter()
-        .filter(|(count, _)| *count > 0)
-        .try_for_each(|(count, note)| output::line(format!("{note}: {count}.")))
+    let mut needed = notes.into_iter().filter(|(count, _)| *count > 0);
+    needed.try_for_each(|(count, note)| output::line(format!("{note}: {count}.")))
 }
 
 fn print_warnings(restored: &Restored, notable: &[PlannedEntry]) {

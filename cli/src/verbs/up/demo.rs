@@ -12,7 +12,7 @@ use pando_local_cluster::LocalCluster;
 use pando_proto::Rank;
 use tokio::time::{Instant, sleep};
 
-use crate::failure::Failure;
+use crate::failure::Result;
 use crate::session::Session;
 use crate::subtrees;
 
@@ -48,7 +48,7 @@ const TRASH_TIME: Duration = Duration::from_secs(3600);
 const WAVE_TIME: Duration = Duration::from_secs(90);
 
 /// Runs until the future is dropped, unless the set-up fails.
-pub async fn run(cluster: &LocalCluster) -> Result<(), Failure> {
+pub async fn run(cluster: &LocalCluster) -> Result<()> {
     let session = Session::of_root(cluster.mon_addresses(), cluster.credential());
     let admin = session.admin()?;
     let ranks = cluster.rank_addresses().len();

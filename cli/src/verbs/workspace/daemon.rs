@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::messages::{Answer, Close, Request, Status};
 use crate::args::OpenArgs;
-use crate::failure::{Failure, print_as_json, print_note};
+use crate::failure::{Failure, Result, print_as_json, print_note};
 use crate::output::{self, nanos, text_of};
 use crate::session::Session;
 use crate::verbs::job::{self, OWN_FAILURE, Printer, Site, mount_point, while_parent_lives};
@@ -25,7 +25,7 @@ use crate::verbs::mount::outlive_file_size_limit;
 /// The longest time between two looks at the use of the tree.
 const USE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-pub fn run(session: &Session, args: &OpenArgs) -> Result<(), Failure> {
+pub fn run(session: &Session, args: &OpenArgs) -> Result<()> {
     let parent = getppid();
     close_inherited_files();
     let args = &OpenArgs { tree: args.tree.of_branch(), ..args.clone() };
@@ -112,7 +112,7 @@ struct Daemon<'a> {
 
 impl<'a> Daemon<'a> {
     /// Mounts the tree, and tells `open` that.
-    async fn start(job: &'a Job<'a>, args: &OpenArgs, at: &Path, options: &MountOptions) -> Result<Self, Failure> {
+    async fn start(job: &'a Job<'a>, args: &OpenArgs, at: &Path, options: &MountOptions) -> Result<Self> {
         let tag = args.job.as_deref().map(super::tag_of).unwrap_or_default();
         let mount = mount(job, at, &tag, options).await?;
         let device = MountEntry::at(at).ok().flatten().unwrap_or_default().device.clone();
@@ -170,7 +170,7 @@ impl<'a> Daemon<'a> {
     }
 
     /// Answers commands until the mount has ended. Returns the `close` that waits for its answer, with that answer.
-    async fn serve(mut self) -> Result<Option<(Link, bool)>, Failure> {
+    async fn serve(mut self) -> Result<Option<(Link, bool)>> {
         let mut checks = tokio::time::interval(USE_CHECK_INTERVAL.min(self.expire / 4));
         let mut callers = FuturesUnordered::new();
         // At most one attempt to keep the tree of an expired workspace.
@@ -227,11 +227,8 @@ impl<'a> Daemon<'a> {
             // A forced close tries the unmount itself now, because it may run as root.
             if !is_forced {
                 failure.print_with_code(OWN_FAILURE);
-                print_note(
-                    "the workspace stays open: close it again in a few seconds, or discard it with --force",
-                    0,
-                    0,
-                );
+                let note = "the workspace stays open: close it again in a few seconds, or discard it with --force";
+                print_note(note, 0, 0);
             }
             silence();
             let _ = link.send(&Answer::Closed { has_succeeded: false }, &[]).await;
@@ -241,7 +238,7 @@ impl<'a> Daemon<'a> {
         Some(is_forced || outcome.inspect_err(|failure| failure.print_with_code(OWN_FAILURE)).is_ok())
     }
 
-    async fn unmount(&self, detaches: bool) -> Result<(), Failure> {
+    async fn unmount(&self, detaches: bool) -> Result<()> {
         // A directory above may have been renamed.
         let table = MountEntry::all().map_err(|error| Failure::local("/proc", &error))?;
         let Some(entry) = table.iter().find(|entry| entry.device == self.device && entry.is_of_job()) else {
@@ -274,7 +271,7 @@ async fn store(job: &Job<'_>, finish: &mut Finish, changes: u64) -> Result<(), J
 }
 
 /// Gives up some work when its command has ended.
-async fn while_caller_waits<T>(link: &Link, work: impl Future<Output = Result<T, JobError>>) -> Result<T, Failure> {
+async fn while_caller_waits<T>(link: &Link, work: impl Future<Output = Result<T, JobError>>) -> Result<T> {
     tokio::select! {
         outcome = work => Ok(outcome?),
         _ = link.receive::<Request>() => Err(Failure::Local("the command was cancelled".to_owned())),

@@ -36,11 +36,8 @@ impl MonClient {
     /// or another owner than its parent; `INVALID_REQUEST` for the root subtree. After other errors, the merge may have
     /// happened. A refusal concerns only this call, as in `split_subtree`.
     pub async fn merge_subtree(&self, request: mon::MergeSubtreeRequest) -> Result<Epoch, Error> {
-        self.0
-            .targets
-            .call_with_open_refusals(self.0.limit, attempt!(merge_subtree, request))
-            .await
-            .map(|response| Epoch(response.map_epoch))
+        let response = self.0.targets.call_with_open_refusals(self.0.limit, attempt!(merge_subtree, request)).await?;
+        Ok(Epoch(response.map_epoch))
     }
 
     /// Ends an epoch of a subtree, so that its owner continues under a new one (R11). Idempotent. After success, no

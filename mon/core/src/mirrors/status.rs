@@ -14,7 +14,8 @@ use crate::{ClusterMap, MAX_STEP_NANOS};
 const MAX_DELAY: Duration = Duration::from_secs(30);
 
 /// The part that a directory has in a mirror.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum Role {
     /// The mirror reads the directory.
     Source,
@@ -26,26 +27,16 @@ pub enum Role {
     Promoted,
 }
 
-impl Role {
-    /// Returns the word for tables and for JSON.
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Source => "source",
-            Self::Target => "target",
-            Self::Promoting => "promoting",
-            Self::Promoted => "promoted",
-        }
-    }
-}
-
 /// The verdict about a mirror.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum Condition {
     /// The last state is complete, and not overdue.
     Current,
     /// The first round is not complete, and not overdue.
     Starting,
     /// The first round has failed, or is overdue.
+    #[strum(serialize = "never completed")]
     NeverCompleted,
     /// The last complete state is too old for the interval.
     Late,
@@ -56,23 +47,8 @@ pub enum Condition {
     /// A promotion has begun, and nobody works on it.
     Interrupted,
     /// A promotion is under way or done, or another mirror writes the target.
+    #[strum(serialize = "-")]
     Ended,
-}
-
-impl Condition {
-    /// Returns the word for tables and for JSON.
-    pub fn word(self) -> &'static str {
-        match self {
-            Self::Current => "current",
-            Self::Starting => "starting",
-            Self::NeverCompleted => "never completed",
-            Self::Late => "late",
-            Self::Stopped => "stopped",
-            Self::Partial => "partial",
-            Self::Interrupted => "interrupted",
-            Self::Ended => "-",
-        }
-    }
 }
 
 /// A mirror, as one of its directories shows it.
@@ -201,14 +177,14 @@ impl MirrorStatus {
         MirrorReport {
             path,
             id: self.newest.id.to_string(),
-            role: self.role.word().to_owned(),
+            role: self.role.to_string(),
             state_millis: self.known_state_millis(now).unwrap_or(0),
             has_state: self.complete.is_some(),
             is_in_round: self.is_in_round(),
             state: name(self.complete),
             partial_state: name(self.partial),
             round_millis: self.round_millis.unwrap_or(0),
-            condition: condition.word().to_owned(),
+            condition: condition.to_string(),
             is_failing: !matches!(condition, Condition::Current | Condition::Starting | Condition::Ended),
         }
     }

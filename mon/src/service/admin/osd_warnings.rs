@@ -185,10 +185,8 @@ pub(super) fn of_hosts(map: &ClusterMap) -> Vec<String> {
 /// Names the disks that have far less room left than the others of their kind, and so will be the first to refuse
 /// writes.
 fn filling_faster(map: &ClusterMap, known: &Status, holds: Holds) -> Option<String> {
-    let used = known
-        .disks
-        .iter()
-        .filter(|(id, _)| map.osds.get(id).is_some_and(|osd| osd.up && osd.is_in_service() && osd.holds == holds));
+    let is_used = |id| map.osds.get(id).is_some_and(|osd| osd.up && osd.is_in_service() && osd.holds == holds);
+    let used = known.disks.iter().filter(|(id, _)| is_used(*id));
     let free_percent = used
         .filter_map(|(id, disk)| Some((disk.writable_bytes.saturating_mul(100).checked_div(disk.total_bytes)?, *id)));
     let mut disks: Vec<(u64, OsdId)> = free_percent.collect();

@@ -5,6 +5,7 @@
 //! process for ever. The helper is the program of the mount, because a container may have no other.
 
 use std::ffi::{CStr, OsStr};
+use std::mem::DropGuard;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
@@ -43,22 +44,6 @@ pub fn serve_as_helper() -> Option<ExitCode> {
     Some(ExitCode::SUCCESS)
 }
 
-/// The time in which a process of the mount asks for the size of a file.
-struct SizeProbe<'c>(&'c Call);
-
-impl<'c> SizeProbe<'c> {
-    fn begin(call: &'c Call, attributes: FileAttr) -> Self {
-        call.mount.kernel.pages(|pages| pages.set_probe(call.ino, Some(attributes)));
-        Self(call)
-    }
-}
-
-impl Drop for SizeProbe<'_> {
-    fn drop(&mut self) {
-        self.0.mount.kernel.pages(|pages| pages.set_probe(self.0.ino, None));
-    }
-}
-
 impl Call {
     /// Runs the helper, and returns the size that it has found. The flags say whether the kernel asks the mount.
     pub async fn size_by_helper(&self, path: impl AsRef<OsStr>, flags: AtFlags, timeout: Duration) -> Option<u64> {
@@ -81,7 +66,8 @@ impl Call {
         }
         // Notifications wait, so that they do not meet the answer to the process.
         let _request = kernel.begin_size_request(self.ino, self.pid);
-        let _probe = SizeProbe::begin(self, attributes);
+        kernel.pages(|pages| pages.set_probe(self.ino, Some(attributes)));
+        let _probe = DropGuard::new(self.ino, |ino| kernel.pages(|pages| pages.set_probe(ino, None)));
         let Some(path) = self.system_call().await.and_then(|call| call.open_file()) else { return };
         for _ in 0..MAX_ATTEMPTS {
             let Some(step) = kernel.pages(|pages| pages.doubt_for_seek(self.ino, size)) else { return };

@@ -46,10 +46,8 @@ impl Pg {
         for client in &ended_clients {
             windows.remove(client);
         }
-        self.submit(
-            ended_clients.into_iter().map(|client| Change::Delete { key: keys::session(client) }).collect(),
-            None,
-        );
+        let deletes = ended_clients.into_iter().map(|client| Change::Delete { key: keys::session(client) }).collect();
+        self.submit(deletes, None);
     }
 
     /// Deletes a tombstone, if the object still is one.

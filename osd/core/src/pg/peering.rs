@@ -25,12 +25,9 @@ impl Pg {
             _ => return,
         }
         let Some(primary) = self.primary() else { return };
-        let known: Vec<_> = primary
-            .peers
-            .iter()
-            .filter(|(_, peer)| peer.is_member || stage == Stage::Active)
-            .filter_map(|(osd, peer)| peer.known_status().map(|status| (*osd, status.clone())))
-            .collect();
+        let peers = primary.peers.iter().filter(|(_, peer)| peer.is_member || stage == Stage::Active);
+        let known: Vec<_> =
+            peers.filter_map(|(osd, peer)| peer.known_status().map(|status| (*osd, status.clone()))).collect();
         let (own_position, loss_accepted_at) = (self.stored.position, self.configuration.loss_accepted_at);
         let is_lost_here = |status: &CopyStatus| {
             status.decided.config >= loss_accepted_at && status.decided.is_missing_at(own_position)

@@ -11,7 +11,7 @@ use super::tables::{BlockRow, FileView, Writer, Writers};
 use crate::format::{self, Space};
 use crate::stage::Staged;
 use crate::view::View;
-use crate::{EngineError, ObjectKey};
+use crate::{EngineError, ObjectKey, Result};
 
 /// New bytes of one object from which on they are written directly into its file. A second sync then costs less than
 /// writing the bytes twice.
@@ -32,7 +32,7 @@ pub(super) struct CommitState {
 }
 
 impl CommitState {
-    pub fn check(&self) -> Result<(), EngineError> {
+    pub fn check(&self) -> Result<()> {
         if self.is_full {
             return Err(EngineError::Full);
         }
@@ -57,12 +57,7 @@ struct Plan {
 }
 
 impl FileEngine {
-    pub(super) fn write(
-        &self,
-        view: &FileView<'_>,
-        staged: &Staged,
-        committing: &mut CommitState,
-    ) -> Result<(), EngineError> {
+    pub(super) fn write(&self, view: &FileView<'_>, staged: &Staged, committing: &mut CommitState) -> Result<()> {
         let plan = plan(view, staged)?;
         let mut unsynced = Unsynced::default();
         for (name, blocks) in &plan.direct {
@@ -88,7 +83,7 @@ impl FileEngine {
     }
 
     /// Writes all deferred blocks into their files.
-    pub(super) fn flush_deferred(&self) -> Result<(), EngineError> {
+    pub(super) fn flush_deferred(&self) -> Result<()> {
         loop {
             let deferred = self.view()?.deferred(MAX_DEFERRED_BYTES)?;
             if deferred.is_empty() {
@@ -127,7 +122,7 @@ impl FileEngine {
     }
 }
 
-fn plan(view: &FileView<'_>, staged: &Staged) -> Result<Plan, EngineError> {
+fn plan(view: &FileView<'_>, staged: &Staged) -> Result<Plan> {
     let mut plan = Plan::default();
     for ((pg, object, block), content) in &staged.blocks {
         let name = (*pg, *object);

@@ -16,8 +16,9 @@ use pando_rpc::directory::{create_data_directory, create_durably, sync as sync_d
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use rustix::fs::{FallocateFlags, fallocate, syncfs};
 
+use crate::directory::if_present;
 use crate::format::{BLOCK_BYTES, block_start, object_key};
-use crate::{EngineError, ObjectKey, io_error};
+use crate::{ObjectKey, Result, io_error};
 
 /// Number of locks, which objects share. More locks would not allow more parallel reads.
 const LOCK_COUNT: usize = 64;
@@ -42,7 +43,7 @@ pub(super) struct Unsynced {
 }
 
 impl Files {
-    pub fn open(dir: &Path) -> Result<Self, EngineError> {
+    pub fn open(dir: &Path) -> Result<Self> {
         let root = dir.join("objects");
         create_data_directory(&root).map_err(|e| io_error(&e))?;
         // After a crash, the names of files may not be synced although the tables refer to them.
@@ -69,7 +70,7 @@ impl Files {
     }
 
     /// Reads `length` bytes at `offset`. `None` means that the file does not have them.
-    pub fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: usize) -> Result<Option<Bytes>, EngineError> {
+    pub fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: usize) -> Result<Option<Bytes>> {
         let Some(file) = self.existing(pg, object).map_err(|e| io_error(&e))? else { return Ok(None) };
         let mut bytes = vec![0; length];
         match file.read_exact_at(&mut bytes, offset) {
@@ -80,12 +81,7 @@ impl Files {
     }
 
     /// Writes blocks of one object. They are durable after [`Unsynced::sync`].
-    pub fn write(
-        &self,
-        (pg, object): Name,
-        blocks: &[(u32, Bytes)],
-        unsynced: &mut Unsynced,
-    ) -> Result<(), EngineError> {
+    pub fn write(&self, (pg, object): Name, blocks: &[(u32, Bytes)], unsynced: &mut Unsynced) -> Result<()> {
         let _changing = self.write_lock(pg, object);
         let file = self.existing_or_new(pg, object, unsynced).map_err(|e| io_error(&e))?;
         for (block, content) in blocks {
@@ -117,17 +113,11 @@ impl Files {
     pub fn remove(&self, (pg, object): Name) -> io::Result<()> {
         let _changing = self.write_lock(pg, object);
         self.handles().pop(&(pg, object));
-        match fs::remove_file(self.path(pg, object)) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
-            _ => Ok(()),
-        }
+        if_present(fs::remove_file(self.path(pg, object))).map(drop)
     }
 
     /// Removes files that a crash left behind: `known` returns false for their objects.
-    pub fn remove_unknown(
-        &self,
-        known: impl Fn(PgId, ObjectKey) -> Result<bool, EngineError>,
-    ) -> Result<(), EngineError> {
+    pub fn remove_unknown(&self, known: impl Fn(PgId, ObjectKey) -> Result<bool>) -> Result<()> {
         let list = |dir: &Path| fs::read_dir(dir).map_err(|e| io_error(&e));
         for pg_dir in list(&self.root)? {
             let pg_dir = pg_dir.map_err(|e| io_error(&e))?;
@@ -149,11 +139,8 @@ impl Files {
         if let Some(file) = self.handles().get(&(pg, object)) {
             return Ok(Some(Arc::clone(file)));
         }
-        match File::options().read(true).write(true).open(self.path(pg, object)) {
-            Ok(file) => Ok(Some(self.keep(pg, object, file))),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(e),
-        }
+        let file = if_present(File::options().read(true).write(true).open(self.path(pg, object)))?;
+        Ok(file.map(|file| self.keep(pg, object, file)))
     }
 
     fn existing_or_new(&self, pg: PgId, object: ObjectKey, unsynced: &mut Unsynced) -> io::Result<Arc<File>> {
@@ -185,7 +172,7 @@ impl Files {
 
 impl Unsynced {
     /// Makes all changes durable.
-    pub fn sync(self, files: &Files) -> Result<(), EngineError> {
+    pub fn sync(self, files: &Files) -> Result<()> {
         let all = || {
             if self.files.len() + self.directories.len() >= MIN_FILES_FOR_SYNCFS {
                 return syncfs(File::open(&files.root)?).map_err(io::Error::from);

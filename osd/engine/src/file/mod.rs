@@ -30,6 +30,7 @@ use pando_proto::PgId;
 use super::stage::stage;
 use super::view::View;
 use super::{Engine, EngineError, EngineOptions, ReadScope, Transaction, Usage, ViewReader};
+use crate::Result;
 use commit::CommitState;
 use files::Files;
 use tables::{FileView, Tables};
@@ -47,7 +48,7 @@ impl FileEngine {
     ///
     /// # Errors
     /// [`EngineError::Corrupt`] if its database is damaged, [`EngineError::Directory`] if another process has it open.
-    pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, EngineError> {
+    pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self> {
         let tables = Tables::open(dir, options.cache_bytes)?;
         let files = Files::open(dir)?;
         let engine = Self { tables, files, committing: Mutex::default() };
@@ -62,17 +63,17 @@ impl FileEngine {
         Ok(engine)
     }
 
-    fn view(&self) -> Result<FileView<'_>, EngineError> {
+    fn view(&self) -> Result<FileView<'_>> {
         self.tables.view(&self.files)
     }
 
-    fn lock(&self) -> Result<std::sync::MutexGuard<'_, CommitState>, EngineError> {
+    fn lock(&self) -> Result<std::sync::MutexGuard<'_, CommitState>> {
         self.committing.lock().map_err(|_| EngineError::Io("an earlier commit panicked".to_owned()))
     }
 }
 
 impl Engine for FileEngine {
-    fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
+    fn commit(&self, transactions: &[Transaction]) -> Result<()> {
         let mut committing = self.lock()?;
         committing.check()?;
         let view = self.view()?;
@@ -89,11 +90,11 @@ impl Engine for FileEngine {
         })
     }
 
-    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>> {
         self.tables.record(pg, key)
     }
 
-    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+    fn with_view(&self, scope: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<()> {
         // Only reads of data use the file of the object. The lock comes before the view: see the module.
         let _unchanged = match scope {
             ReadScope::Data { pg, object, .. } => Some(self.files.read_lock(pg, object)),
@@ -102,11 +103,11 @@ impl Engine for FileEngine {
         read(&self.view()?)
     }
 
-    fn held_bytes(&self) -> Result<u64, EngineError> {
+    fn held_bytes(&self) -> Result<u64> {
         super::directory::bytes_below(self.files.root())
     }
 
-    fn usage(&self) -> Result<Usage, EngineError> {
+    fn usage(&self) -> Result<Usage> {
         self.tables.usage()
     }
 

@@ -14,7 +14,7 @@ use crate::directory::allocated_bytes;
 use crate::disk::disk_usage;
 use crate::format::{self, Space};
 use crate::view::{KeyRange, KeyValues, KvView, View, Visitor};
-use crate::{DirectoryError, EngineError, ObjectKey, Usage, io_error};
+use crate::{DirectoryError, EngineError, ObjectKey, Result, Usage, io_error};
 
 const DATABASE: &str = "records.redb";
 
@@ -56,7 +56,7 @@ pub(super) struct Writers<'t> {
 }
 
 impl Tables {
-    pub fn open(dir: &Path, cache_bytes: u64) -> Result<Self, EngineError> {
+    pub fn open(dir: &Path, cache_bytes: u64) -> Result<Self> {
         let path = dir.join(DATABASE);
         let cache_bytes = usize::try_from(cache_bytes).unwrap_or(usize::MAX);
         let database = Database::builder().set_cache_size(cache_bytes).create(&path).map_err(|error| match error {
@@ -77,7 +77,7 @@ impl Tables {
     }
 
     /// Creates the tables, so that readers always find them, and reads the unused bytes.
-    fn create_tables(&mut self) -> Result<(), EngineError> {
+    fn create_tables(&mut self) -> Result<()> {
         let transaction = self.database.begin_write().map_err(redb_error)?;
         drop(writers(&transaction).map_err(redb_error)?);
         let unused = transaction.open_table(UNUSED).map_err(redb_error)?;
@@ -94,7 +94,7 @@ impl Tables {
     }
 
     /// Returns the space of the disk.
-    pub fn usage(&self) -> Result<Usage, EngineError> {
+    pub fn usage(&self) -> Result<Usage> {
         Ok(Usage { needed_bytes: NEEDED_BYTES, ..disk_usage(&self.path)? })
     }
 
@@ -111,7 +111,7 @@ impl Tables {
     }
 
     /// Moves pages from the end of the file into unused places, and truncates the file.
-    fn compact(&mut self) -> Result<(), EngineError> {
+    fn compact(&mut self) -> Result<()> {
         // The counter is reset first, so that a compaction that fails does not prevent the next start.
         let unused_bytes = self.unused_bytes.load(Ordering::Relaxed);
         self.change(|writers| {
@@ -122,10 +122,7 @@ impl Tables {
     }
 
     /// Runs `change`, and commits its changes atomically and durably.
-    pub fn change(
-        &self,
-        change: impl FnOnce(&mut Writers<'_>) -> Result<(), redb::StorageError>,
-    ) -> Result<(), EngineError> {
+    pub fn change(&self, change: impl FnOnce(&mut Writers<'_>) -> Result<(), redb::StorageError>) -> Result<()> {
         let transaction = self.database.begin_write().map_err(redb_error)?;
         let mut writers = writers(&transaction).map_err(redb_error)?;
         change(&mut writers).map_err(redb_error)?;
@@ -142,7 +139,7 @@ impl Tables {
     }
 
     /// Returns one record, without opening the other tables.
-    pub fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    pub fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>> {
         let transaction = self.database.begin_read().map_err(redb_error)?;
         let table = transaction.open_table(RECORDS).map_err(redb_error)?;
         let key = format::record_key(pg, key);
@@ -150,7 +147,7 @@ impl Tables {
         sealed.map(|sealed| format::unseal(Space::Records, &key, &sealed)).transpose()
     }
 
-    pub fn view<'f>(&self, files: &'f Files) -> Result<FileView<'f>, EngineError> {
+    pub fn view<'f>(&self, files: &'f Files) -> Result<FileView<'f>> {
         let transaction = self.database.begin_read().map_err(redb_error)?;
         let open = |definition| transaction.open_table(definition).map_err(redb_error);
         let readers = Readers { spaces: [open(RECORDS)?, open(HEADERS)?, open(BLOCKS)?], deferred: open(DEFERRED)? };
@@ -193,7 +190,7 @@ impl BlockRow {
         bytes
     }
 
-    fn decode(key: &[u8], mut bytes: &[u8]) -> Result<Self, EngineError> {
+    fn decode(key: &[u8], mut bytes: &[u8]) -> Result<Self> {
         if bytes.len() != 8 {
             return Err(format::corrupt(Space::Blocks, key));
         }
@@ -212,13 +209,13 @@ pub(super) struct FileView<'f> {
 }
 
 impl FileView<'_> {
-    pub fn row(&self, key: &[u8]) -> Result<Option<BlockRow>, EngineError> {
+    pub fn row(&self, key: &[u8]) -> Result<Option<BlockRow>> {
         let row = get(&self.tables.0.spaces[Space::Blocks.index()], key)?;
         row.map(|row| BlockRow::decode(key, &row)).transpose()
     }
 
     /// Returns keys and bytes of deferred blocks, in order. Stops after about `max_bytes`.
-    pub fn deferred(&self, max_bytes: usize) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
+    pub fn deferred(&self, max_bytes: usize) -> Result<Vec<(Bytes, Bytes)>> {
         let mut found = Vec::new();
         let mut bytes = 0;
         visit(&self.tables.0.deferred, &[], None, &mut |key, value| {
@@ -236,15 +233,15 @@ impl View for FileView<'_> {
         &self.tables.0
     }
 
-    fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>, EngineError> {
+    fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>> {
         let key = format::block_key(pg, object, block);
         let Some(row) = self.row(&key)? else { return Ok(None) };
         let content = match get(&self.tables.0.deferred, &key)? {
             Some(deferred) => deferred,
-            None => match self.files.read(pg, object, format::block_start(block), row.length as usize)? {
-                Some(content) => content,
-                None => return Err(format::corrupt(Space::Blocks, &key)),
-            },
+            None => {
+                let stored = self.files.read(pg, object, format::block_start(block), row.length as usize)?;
+                stored.ok_or_else(|| format::corrupt(Space::Blocks, &key))?
+            }
         };
         if content.len() != row.length as usize || BlockRow::of(&key, &content).checksum != row.checksum {
             return Err(format::corrupt(Space::Blocks, &key));
@@ -252,7 +249,7 @@ impl View for FileView<'_> {
         Ok(Some(content))
     }
 
-    fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>, EngineError> {
+    fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>> {
         let start = format::block_key(pg, object, first);
         let end = [format::block_key(pg, object, last), vec![0]].concat();
         let mut found = Vec::new();
@@ -265,31 +262,31 @@ impl View for FileView<'_> {
 }
 
 impl KeyValues for Readers {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
         get(&self.spaces[space.index()], key)
     }
 
-    fn range(&self, keys: KeyRange<'_>, each: Visitor<'_, Bytes>) -> Result<(), EngineError> {
+    fn range(&self, keys: KeyRange<'_>, each: Visitor<'_, Bytes>) -> Result<()> {
         let copy = Bytes::copy_from_slice;
         visit(&self.spaces[keys.space.index()], keys.start, keys.end, &mut |key, value| each(copy(key), copy(value)))
     }
 
-    fn lengths(&self, keys: KeyRange<'_>, each: Visitor<'_, usize>) -> Result<(), EngineError> {
+    fn lengths(&self, keys: KeyRange<'_>, each: Visitor<'_, usize>) -> Result<()> {
         visit(&self.spaces[keys.space.index()], keys.start, keys.end, &mut |key, value| {
             each(Bytes::copy_from_slice(key), value.len())
         })
     }
 }
 
-fn get(table: &Reader, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+fn get(table: &Reader, key: &[u8]) -> Result<Option<Bytes>> {
     let value = table.get(key).map_err(redb_error)?;
     Ok(value.map(|value| Bytes::copy_from_slice(value.value())))
 }
 
 /// A function that gets a key and its value, and returns false to stop.
-type EachRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool, EngineError> + 'a;
+type EachRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<bool> + 'a;
 
-fn visit(table: &Reader, start: &[u8], end: Option<&[u8]>, each: &mut EachRow<'_>) -> Result<(), EngineError> {
+fn visit(table: &Reader, start: &[u8], end: Option<&[u8]>, each: &mut EachRow<'_>) -> Result<()> {
     if end.is_some_and(|end| end <= start) {
         return Ok(());
     }

@@ -19,7 +19,7 @@ use super::page_supply::PageSupply;
 use super::pending::{ChangeSet, Pending};
 use super::sealed::{SealedChange, SealedChanges};
 use crate::format::Space;
-use crate::{Compression, Engine as _, EngineError};
+use crate::{Compression, Engine as _, EngineError, Result};
 
 /// The pause between two attempts to write to a full disk.
 const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -81,7 +81,7 @@ impl BufferedTree {
         bodies: Allocator,
         pending: Pending,
         compression: Compression,
-    ) -> Result<Self, EngineError> {
+    ) -> Result<Self> {
         let progress = FlushProgress {
             requested: pending.newest.log_number,
             written: tree.log_number()?,
@@ -135,7 +135,7 @@ impl BufferedTree {
     ///
     /// # Errors
     /// [`EngineError::Full`] if the tree has to be opened again. Other errors of the tree are final.
-    pub fn check(&self) -> Result<(), EngineError> {
+    pub fn check(&self) -> Result<()> {
         match self.progress().error.clone() {
             Some(EngineError::Full) if !self.tree.needs_reopening() => Ok(()),
             Some(error) => Err(error),
@@ -166,7 +166,7 @@ impl BufferedTree {
     ///
     /// # Errors
     /// The tree refuses the changes, as in [`Engine::commit`](crate::Engine::commit).
-    pub fn flush_through(&self, log_number: u64) -> Result<(), EngineError> {
+    pub fn flush_through(&self, log_number: u64) -> Result<()> {
         self.request_flush(log_number);
         let waits = |progress: &mut FlushProgress| progress.written < log_number && progress.error.is_none();
         let mut progress = self.progress();
@@ -181,12 +181,7 @@ impl BufferedTree {
     ///
     /// # Errors
     /// The errors are those of [`Tree::apply`].
-    pub fn apply(
-        &self,
-        changes: &[&SealedChange],
-        replaced_bytes: u64,
-        log_number: Option<u64>,
-    ) -> Result<(), EngineError> {
+    pub fn apply(&self, changes: &[&SealedChange], replaced_bytes: u64, log_number: Option<u64>) -> Result<()> {
         if !changes.iter().copied().any(changes_body) {
             return self.tree.apply(changes.iter().copied(), replaced_bytes, log_number);
         }
@@ -207,7 +202,7 @@ impl BufferedTree {
     ///
     /// # Errors
     /// The errors are those of [`Evacuation::plan`] and [`Tree::apply`].
-    pub fn evacuate(&self, list: &FreedPages) -> Result<(), EngineError> {
+    pub fn evacuate(&self, list: &FreedPages) -> Result<()> {
         let evacuation = Evacuation::read(list, &self.segments);
         // The lock keeps these bodies as they are.
         let mut supply = self.bodies.lock();
@@ -225,7 +220,7 @@ impl BufferedTree {
     /// does no harm: the log still contains all changes, and reads find them here.
     ///
     /// `written` counts the changes that the tree has, so that the next attempt does not write their bodies again.
-    fn write(&self, changes: &ChangeSet, written: &mut usize) -> Result<(), EngineError> {
+    fn write(&self, changes: &ChangeSet, written: &mut usize) -> Result<()> {
         // 1. The logged pages are synced in their segments before the tree says that the log is not needed for them.
         let write_pages = || write_logged_pages(&self.segments, changes.iter());
         match write_pages() {
@@ -267,7 +262,7 @@ impl BufferedTree {
     }
 
     /// Writes the oldest pending changes into the tree.
-    fn flush(&self, written: &mut usize) -> Result<(), EngineError> {
+    fn flush(&self, written: &mut usize) -> Result<()> {
         let changes = self.take_changes();
         if let Err(error) = self.write(&changes, written) {
             self.fail(error.clone());
@@ -313,7 +308,7 @@ pub(super) struct Flusher {
 impl Flusher {
     /// Starts the thread. It also writes pending changes into the tree after a time without commits, so that the space of
     /// deleted data can be freed.
-    pub fn start(buffered: Arc<BufferedTree>, idle_delay: Duration) -> Result<Self, EngineError> {
+    pub fn start(buffered: Arc<BufferedTree>, idle_delay: Duration) -> Result<Self> {
         let of_thread = Arc::clone(&buffered);
         let thread = std::thread::Builder::new()
             .name("pando-flush".to_owned())

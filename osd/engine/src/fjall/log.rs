@@ -27,7 +27,8 @@ use rustix::fs::{IFlags, OFlags, fcntl_getfl, fcntl_setfl, ioctl_getflags, ioctl
 
 use super::position::{Position, PositionFile};
 use super::sealed::SealedChanges;
-use crate::{DirectoryError, EngineError, io_error};
+use crate::directory::if_present;
+use crate::{DirectoryError, EngineError, Result, io_error};
 
 const FILE_NAME: &str = "write-ahead.log";
 const POSITION_FILE: &str = "write-ahead.position";
@@ -76,7 +77,7 @@ impl WriteAheadLog {
     ///
     /// # Errors
     /// [`DirectoryError::DamagedStore`] if an acknowledged entry is damaged or missing (R46).
-    pub fn open(dir: &Path, applied: u64) -> Result<(Self, Entries), EngineError> {
+    pub fn open(dir: &Path, applied: u64) -> Result<(Self, Entries)> {
         let io = |error: io::Error| DirectoryError::from_io(dir, &error);
         let path = dir.join(FILE_NAME);
 
@@ -172,7 +173,7 @@ impl WriteAheadLog {
     /// # Errors
     /// [`EngineError::Full`] if the disk lacks space; nothing was written, unless the log [is in doubt](Self::is_in_doubt).
     /// After other errors, it is unknown what is on the disk.
-    pub fn append(&mut self, changes: &SealedChanges, make_room: impl FnOnce(u64)) -> Result<(), EngineError> {
+    pub fn append(&mut self, changes: &SealedChanges, make_room: impl FnOnce(u64)) -> Result<()> {
         let offset = self.next_offset();
         let length = HEAD_BYTES + changes.buffer.len();
         let padded = length.next_multiple_of(BLOCK_BYTES);
@@ -212,7 +213,7 @@ impl WriteAheadLog {
     }
 
     /// Fills the file with zeros up to this length or more.
-    fn grow(&mut self, length: u64) -> Result<(), EngineError> {
+    fn grow(&mut self, length: u64) -> Result<()> {
         while self.length < length {
             let zeros = aligned(&mut self.buffer, GROWTH_BYTES);
             zeros.fill(0);
@@ -234,10 +235,7 @@ fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
 
 /// Reads the file. A missing file counts as empty.
 fn read(path: &Path) -> io::Result<Bytes> {
-    let file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Bytes::new()),
-        file => file?,
-    };
+    let Some(file) = if_present(File::open(path))? else { return Ok(Bytes::new()) };
     let mut bytes = Vec::new();
     // The file never has more bytes.
     file.take((BLOCK_BYTES + 2 * SEGMENT_BYTES + GROWTH_BYTES) as u64).read_to_end(&mut bytes)?;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Tree;
 use super::extents::{Allocator, PAGE_BYTES, Segments};
-use crate::{Engine as _, EngineError};
+use crate::{Engine as _, EngineError, Result};
 
 /// Disk space is taken in multiples of so many pages.
 const GROWTH_PAGES: u64 = 64;
@@ -28,7 +28,7 @@ impl PageSupply {
     ///
     /// # Errors
     /// [`EngineError::Full`] if the engine has to be opened again first.
-    pub fn check(&self) -> Result<(), EngineError> {
+    pub fn check(&self) -> Result<()> {
         if self.is_outdated { Err(EngineError::Full) } else { Ok(()) }
     }
 
@@ -36,13 +36,7 @@ impl PageSupply {
     ///
     /// # Errors
     /// [`EngineError::Full`], [`EngineError::Io`].
-    pub fn write(
-        &mut self,
-        tree: &Tree,
-        segments: &Segments,
-        next: Allocator,
-        pages: &[(u64, Bytes)],
-    ) -> Result<(), EngineError> {
+    pub fn write(&mut self, tree: &Tree, segments: &Segments, next: Allocator, pages: &[(u64, Bytes)]) -> Result<()> {
         if next.next_address > self.allocated_until {
             let until = next.next_address.next_multiple_of(GROWTH_PAGES);
             tree.claim_space((until - self.allocated_until) * PAGE_BYTES as u64)?;
@@ -53,12 +47,7 @@ impl PageSupply {
     }
 
     /// Takes the outcome of the batch that has stored `next` in the tree, and returns it.
-    pub fn settle(
-        &mut self,
-        tree: &Tree,
-        next: Allocator,
-        outcome: Result<(), EngineError>,
-    ) -> Result<(), EngineError> {
+    pub fn settle(&mut self, tree: &Tree, next: Allocator, outcome: Result<()>) -> Result<()> {
         self.is_outdated = outcome.is_err() && tree.needs_reopening();
         // The addresses count as used only after the batch is durable.
         outcome.map(|()| self.allocator = next)

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::sealed::{SealedChange, SealedChanges};
 use super::tree::{Tree, TreeSnapshot};
-use crate::EngineError;
+use crate::Result;
 use crate::format::Space;
 use crate::view::{KeyRange, KeyValues, Visitor};
 
@@ -131,7 +131,7 @@ impl<'p> MergedValues<'p> {
 }
 
 impl KeyValues for MergedValues<'_> {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
         match self.pending.get(space, key) {
             Some(change) => Ok(change.value.clone()),
             None => self.snapshot().get(space, key),
@@ -142,13 +142,13 @@ impl KeyValues for MergedValues<'_> {
         self.pending.get(space, key)?.value.clone()
     }
 
-    fn range(&self, keys: KeyRange<'_>, visit: Visitor<'_, Bytes>) -> Result<(), EngineError> {
+    fn range(&self, keys: KeyRange<'_>, visit: Visitor<'_, Bytes>) -> Result<()> {
         let mut merge = Merge::new(self.pending.range(keys), |value| value, visit);
         self.snapshot().range(keys, &mut |key, value| merge.add(key, value))?;
         merge.finish()
     }
 
-    fn lengths(&self, keys: KeyRange<'_>, visit: Visitor<'_, usize>) -> Result<(), EngineError> {
+    fn lengths(&self, keys: KeyRange<'_>, visit: Visitor<'_, usize>) -> Result<()> {
         let mut merge = Merge::new(self.pending.range(keys), |value| value.len(), visit);
         self.snapshot().lengths(keys, &mut |key, length| merge.add(key, length))?;
         merge.finish()
@@ -170,7 +170,7 @@ impl<'v, T> Merge<'v, T> {
     }
 
     /// Passes on the next stored value, after the pending ones before it. Returns false when the caller has enough.
-    fn add(&mut self, key: Bytes, value: T) -> Result<bool, EngineError> {
+    fn add(&mut self, key: Bytes, value: T) -> Result<bool> {
         self.pass_pending(|pending| *pending < key)?;
         // A pending change replaces the stored value.
         if self.continues && self.pending.peek().is_none_or(|change| change.key != key) {
@@ -180,11 +180,11 @@ impl<'v, T> Merge<'v, T> {
     }
 
     /// Passes on the remaining pending values.
-    fn finish(mut self) -> Result<(), EngineError> {
+    fn finish(mut self) -> Result<()> {
         self.pass_pending(|_| true)
     }
 
-    fn pass_pending(&mut self, is_next: impl Fn(&Bytes) -> bool) -> Result<(), EngineError> {
+    fn pass_pending(&mut self, is_next: impl Fn(&Bytes) -> bool) -> Result<()> {
         while self.continues
             && let Some(SealedChange { key, value, .. }) = self.pending.next_if(|change| is_next(&change.key))
         {

@@ -9,6 +9,8 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::directory::if_present;
+
 /// Name of the file for fjall's journal, in the directory of the database.
 const JOURNAL_FILE: &str = "journal-position";
 const BYTES: usize = 20;
@@ -40,10 +42,7 @@ impl Position {
 
     /// Reads a position from this file.
     pub fn read_file(path: &Path) -> io::Result<Option<Self>> {
-        let bytes = match std::fs::read(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            bytes => bytes?,
-        };
+        let Some(bytes) = if_present(std::fs::read(path))? else { return Ok(None) };
         let field = |at: usize| bytes.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes);
         let found = field(0).zip(field(8)).map(|(journal, batch)| Self { journal, batch });
         Ok(found.filter(|position| position.encode()[..] == bytes[..]))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::extents::{FreedPages, reclaim};
 use super::flusher::BufferedTree;
-use crate::EngineError;
+use crate::Result;
 use crate::background::BackgroundThread;
 
 /// The time between two rounds, and after an error.
@@ -16,7 +16,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_EVACUATIONS: usize = 32;
 
 /// Starts the thread. Dropping the handle ends the thread; the tree keeps the remaining lists for the next start.
-pub(super) fn start(buffered: Arc<BufferedTree>) -> Result<BackgroundThread, EngineError> {
+pub(super) fn start(buffered: Arc<BufferedTree>) -> Result<BackgroundThread> {
     BackgroundThread::start("pando-reclaim", "frees pages", move |stopped| run(&buffered, stopped))
 }
 
@@ -51,7 +51,7 @@ fn run(buffered: &BufferedTree, stopped: &mpsc::Receiver<()>) {
     }
 }
 
-fn reclaim_batch(buffered: &BufferedTree, lists: &[FreedPages]) -> Result<(), EngineError> {
+fn reclaim_batch(buffered: &BufferedTree, lists: &[FreedPages]) -> Result<()> {
     // The holes are durable before the tree forgets the lists. A crash in between only repeats the work.
     let changes = reclaim(&buffered.segments, &buffered.tree.snapshot(), lists)?;
     buffered.tree.apply(changes.iter(), 0, None)

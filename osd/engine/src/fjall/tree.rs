@@ -47,7 +47,7 @@ use crate::background::BackgroundThread;
 use crate::format::{self, Space};
 use crate::stage::stage;
 use crate::view::{KeyRange, KeyValues, KvView, Visitor};
-use crate::{DirectoryError, Engine, EngineError, EngineOptions, ReadScope, Transaction, Usage, ViewReader};
+use crate::{DirectoryError, Engine, EngineError, EngineOptions, ReadScope, Result, Transaction, Usage, ViewReader};
 
 /// Threads that write memtables into tables. One of them may wait for a merge of all tables.
 const WORKER_THREADS: usize = 2;
@@ -95,7 +95,7 @@ impl Tree {
     /// # Errors
     /// [`EngineError::Corrupt`] if its files are damaged; [`EngineError::Directory`] if another process uses the
     /// database, or if a journal is damaged and acknowledged commits would be lost.
-    pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, EngineError> {
+    pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self> {
         let io = |error: std::io::Error| DirectoryError::from_io(dir, &error);
         // fjall syncs the entries in `dir`, but not the entry of `dir` in its parent directory.
         create_data_directory(dir).map_err(io)?;
@@ -141,7 +141,7 @@ impl Tree {
     ///
     /// # Errors
     /// As [`Engine::commit`].
-    pub fn flush(&self) -> Result<(), EngineError> {
+    pub fn flush(&self) -> Result<()> {
         self.store.flush()
     }
 
@@ -174,7 +174,7 @@ impl Tree {
         changes: impl Iterator<Item = &'c SealedChange>,
         replaced_bytes: u64,
         log_number: Option<u64>,
-    ) -> Result<(), EngineError> {
+    ) -> Result<()> {
         self.write(&mut *self.store.lock_commits()?, changes, replaced_bytes, log_number)
     }
 
@@ -184,7 +184,7 @@ impl Tree {
         changes: impl Iterator<Item = &'c SealedChange>,
         replaced_bytes: u64,
         log_number: Option<u64>,
-    ) -> Result<(), EngineError> {
+    ) -> Result<()> {
         let mut batch = self.store.database.batch().durability(Some(PersistMode::SyncData));
         let mut written = 0;
         let mut records = 0;
@@ -238,19 +238,19 @@ impl Tree {
 
     /// Returns the value under the full key of a record, as it is stored. A read of one value needs no snapshot, because
     /// a batch becomes visible only after its sync.
-    pub(super) fn stored_record(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    pub(super) fn stored_record(&self, key: &[u8]) -> Result<Option<Bytes>> {
         Ok(self.store.records.get(key).map_err(|e| value_error(Space::Records, key, e))?.map(Bytes::from))
     }
 
     /// Returns the number of the last log entry whose changes are in the tree; 0 if there was no log.
-    pub(super) fn log_number(&self) -> Result<u64, EngineError> {
+    pub(super) fn log_number(&self) -> Result<u64> {
         let stored = self.store.headers.get(OWN_KEYS.log_number).map_err(engine_error)?;
         Ok(stored.and_then(|bytes| bytes[..].try_into().ok()).map_or(0, u64::from_be_bytes))
     }
 
     /// Refuses to take so many bytes of the disk if new tables and merges would lack space then. A failed write of a table
     /// makes the database unusable until it is opened again.
-    pub(super) fn claim_space(&self, bytes: u64) -> Result<(), EngineError> {
+    pub(super) fn claim_space(&self, bytes: u64) -> Result<()> {
         self.claim_with_margin(bytes + MARGIN_BYTES)
     }
 
@@ -266,7 +266,7 @@ impl Tree {
     }
 
     /// Claims the bytes of a commit, which include its margin.
-    fn claim_with_margin(&self, commit: u64) -> Result<(), EngineError> {
+    fn claim_with_margin(&self, commit: u64) -> Result<()> {
         self.store.wait_for_workers()?;
         let free_bytes = self.store.reserve.usage()?.free_bytes();
         let wanted = commit + self.store.worker_bytes();
@@ -295,7 +295,7 @@ impl Drop for Tree {
 }
 
 /// Opens the database in `dir`, and creates its keyspaces if necessary.
-fn open_store(dir: &Path, options: &EngineOptions, reserve: &Arc<Reserve>) -> Result<Store, EngineError> {
+fn open_store(dir: &Path, options: &EngineOptions, reserve: &Arc<Reserve>) -> Result<Store> {
     let database = Database::builder(dir)
         .cache_size(options.cache_bytes)
         .worker_threads(WORKER_THREADS)
@@ -348,12 +348,12 @@ impl TreeSnapshot<'_> {
 }
 
 impl KeyValues for TreeSnapshot<'_> {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
         let value = self.snapshot.get(self.tree.space(space), key);
         Ok(value.map_err(|e| value_error(space, key, e))?.map(Bytes::from))
     }
 
-    fn range(&self, keys: KeyRange<'_>, visit: Visitor<'_, Bytes>) -> Result<(), EngineError> {
+    fn range(&self, keys: KeyRange<'_>, visit: Visitor<'_, Bytes>) -> Result<()> {
         for guard in self.iter(keys).into_iter().flatten() {
             let (key, value) = guard.into_inner().map_err(|e| value_error(keys.space, keys.start, e))?;
             if !visit(key.into(), value.into())? {
@@ -363,7 +363,7 @@ impl KeyValues for TreeSnapshot<'_> {
         Ok(())
     }
 
-    fn lengths(&self, keys: KeyRange<'_>, visit: Visitor<'_, usize>) -> Result<(), EngineError> {
+    fn lengths(&self, keys: KeyRange<'_>, visit: Visitor<'_, usize>) -> Result<()> {
         for guard in self.iter(keys).into_iter().flatten() {
             let (key, length) =
                 key_and_length(self, keys.space, guard).map_err(|e| value_error(keys.space, keys.start, e))?;
@@ -387,28 +387,28 @@ fn key_and_length(view: &TreeSnapshot<'_>, space: Space, guard: fjall::Guard) ->
 }
 
 impl Engine for Tree {
-    fn commit(&self, transactions: &[Transaction]) -> Result<(), EngineError> {
+    fn commit(&self, transactions: &[Transaction]) -> Result<()> {
         let mut position = self.store.lock_commits()?;
         let changes = SealedChanges::new(&stage(&self.view(), transactions)?);
         self.write(&mut position, changes.changes.iter(), changes.replaced_bytes, None)
     }
 
-    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>> {
         let key = format::record_key(pg, key);
         self.stored_record(&key)?.map(|sealed| format::unseal(Space::Records, &key, &sealed)).transpose()
     }
 
-    fn with_view(&self, _: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<(), EngineError> {
+    fn with_view(&self, _: ReadScope<'_>, read: &mut ViewReader<'_>) -> Result<()> {
         read(&self.view())
     }
 
-    fn held_bytes(&self) -> Result<u64, EngineError> {
+    fn held_bytes(&self) -> Result<u64> {
         // fjall's figure for the database has the whole length of the journal, most of which is a hole.
         let journal_bytes = journal::held_bytes(&self.dir).map_err(|error| EngineError::Io(error.to_string()))?;
         Ok(journal_bytes + self.store.keyspaces().into_iter().map(Keyspace::disk_space).sum::<u64>())
     }
 
-    fn usage(&self) -> Result<Usage, EngineError> {
+    fn usage(&self) -> Result<Usage> {
         self.store.usage()
     }
 

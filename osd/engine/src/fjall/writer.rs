@@ -7,8 +7,8 @@ use super::flusher::BufferedTree;
 use super::log::{MAX_ENTRY_BYTES, WriteAheadLog};
 use super::page_supply::PageSupply;
 use super::sealed::SealedChanges;
-use crate::EngineError;
 use crate::stage::Staged;
+use crate::{EngineError, Result};
 
 /// Pending changes from which on they are written into the tree.
 const MAX_PENDING: usize = 8192;
@@ -49,7 +49,7 @@ impl CommitWriter {
     ///
     /// # Errors
     /// The errors are those of [`Engine::commit`](crate::Engine::commit).
-    pub fn write(&mut self, staged: &Staged, pages: &PageChanges) -> Result<(), EngineError> {
+    pub fn write(&mut self, staged: &Staged, pages: &PageChanges) -> Result<()> {
         self.supply.check()?;
         if self.log.is_in_doubt() {
             return Err(EngineError::Full);
@@ -90,12 +90,12 @@ impl CommitWriter {
     }
 
     /// Takes the space for all new pages, so that a flush never lacks it, and writes those that are not logged.
-    fn write_pages(&mut self, plan: &PagePlan) -> Result<(), EngineError> {
+    fn write_pages(&mut self, plan: &PagePlan) -> Result<()> {
         self.supply.write(&self.buffered.tree, &self.buffered.segments, plan.allocator, &plan.direct_pages)
     }
 
     /// Writes a log entry, after a change to the other segment if necessary.
-    fn append(&mut self, changes: &SealedChanges) -> Result<(), EngineError> {
+    fn append(&mut self, changes: &SealedChanges) -> Result<()> {
         if !self.log.has_room(changes.buffer.len()) {
             // The new entries overwrite the other segment, so its changes have to be in the tree.
             self.buffered.flush_through(self.log.last_in_other_segment())?;
@@ -128,7 +128,7 @@ impl CommitWriter {
     }
 
     /// Commits without the log: syncs the new pages, and then writes one batch into the tree.
-    fn write_into_tree(&mut self, plan: &PagePlan, changes: &SealedChanges) -> Result<(), EngineError> {
+    fn write_into_tree(&mut self, plan: &PagePlan, changes: &SealedChanges) -> Result<()> {
         // An older pending change would hide the new value, and the log would bring it back after a crash.
         let has_pending_key = self.buffered.pending().contains_any(&changes.changes);
         if has_pending_key {

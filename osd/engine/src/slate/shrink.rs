@@ -105,12 +105,8 @@ impl Shrinker {
         }
         let manifest = state.manifest();
         let runs = || manifest.compacted().iter().map(|run| run.id);
-        let sources: Vec<SourceId> = manifest
-            .l0()
-            .iter()
-            .map(|table| SourceId::SstView(table.id))
-            .chain(runs().map(SourceId::SortedRun))
-            .collect();
+        let tables = manifest.l0().iter().map(|table| SourceId::SstView(table.id));
+        let sources: Vec<SourceId> = tables.chain(runs().map(SourceId::SortedRun)).collect();
         if sources.is_empty() {
             return Ok(true);
         }

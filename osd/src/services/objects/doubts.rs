@@ -5,7 +5,7 @@ use std::time::Duration;
 use pando_proto::access::Principal;
 use pando_proto::generation::count_of;
 use pando_proto::osd::{ObjectId, ReadRequest, StatRequest, WriteRequest};
-use pando_proto::{Error, Ino, PoolId, Reason};
+use pando_proto::{Error, Ino, PoolId, Reason, Result};
 use tokio::time::Instant;
 
 use super::Objects;
@@ -19,7 +19,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(20);
 
 impl Objects {
     /// Refuses a read that has found fewer bytes than it wants, unless the rest can only be a hole.
-    pub(super) fn check_short_read(&self, request: &ReadRequest) -> Result<(), Error> {
+    pub(super) fn check_short_read(&self, request: &ReadRequest) -> Result<()> {
         let map = self.0.map.current();
         let ObjectId { pool, ino, index, .. } = request.object.unwrap_or_default();
         if map.is_object_in_doubt(PoolId(pool), Ino(ino), index, request.losses_before) {
@@ -42,7 +42,7 @@ impl Objects {
         client: Option<&Principal>,
         claim: Claim,
         request: &WriteRequest,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         if request.offset == 0 {
             return Ok(());
         }

@@ -9,7 +9,7 @@ use pando_proto::access::Principal;
 use pando_proto::osd::object_reply::Result as Answer;
 use pando_proto::osd::object_request::Call;
 use pando_proto::osd::{ObjectFrame, ObjectReply, ObjectReplyFrame, ObjectRequest};
-use pando_proto::{Error, MAX_OBJECT_FRAME_REQUESTS, MAX_STREAMED_BYTES, Reason};
+use pando_proto::{Error, MAX_OBJECT_FRAME_REQUESTS, MAX_STREAMED_BYTES, Reason, Result};
 use pando_rpc::{HeldMemory, StreamMemory, queue};
 use prost::Message as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -85,10 +85,8 @@ impl ObjectStream {
             let bytes = frame.encoded_len() + frame.requests.len() * REQUEST_BYTES;
             let is_too_long = frame.requests.len() > MAX_OBJECT_FRAME_REQUESTS;
             let memory = if is_too_long {
-                Err(Error::new(
-                    Reason::InvalidRequest,
-                    format!("a frame has up to {MAX_OBJECT_FRAME_REQUESTS} requests: divide it"),
-                ))
+                let message = format!("a frame has up to {MAX_OBJECT_FRAME_REQUESTS} requests: divide it");
+                Err(Error::new(Reason::InvalidRequest, message))
             } else {
                 self.memory.hold_requests(bytes).map(Arc::new)
             };
@@ -108,7 +106,7 @@ impl ObjectStream {
     async fn answer(
         &self,
         request: ObjectRequest,
-        memory: Result<Arc<HeldMemory>, Error>,
+        memory: Result<Arc<HeldMemory>>,
         place: OwnedSemaphorePermit,
     ) -> QueuedReply {
         let outcome = match &memory {
@@ -122,7 +120,7 @@ impl ObjectStream {
         QueuedReply { reply: ObjectReply { id: request.id, result: Some(answer) }, _memory: memory, _place: place }
     }
 
-    async fn run(&self, call: Option<Call>) -> Result<(Answer, HeldMemory), Error> {
+    async fn run(&self, call: Option<Call>) -> Result<(Answer, HeldMemory)> {
         let client = self.client.as_ref();
         match call {
             Some(Call::Write(request)) if request.data.len() as u64 <= MAX_STREAMED_BYTES => {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use smart_default::SmartDefault;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -19,16 +20,12 @@ const ALL_BYTES: usize = 64 << 20;
 const OVERDRAFT: usize = Semaphore::MAX_PERMITS / 2;
 
 /// See the [module](self).
+#[derive(SmartDefault)]
 pub struct StreamBudget {
+    #[default(Budget::with_overdraft(ALL_BYTES, OVERDRAFT))]
     budget: Arc<Budget>,
     /// The streams, each with the last scan that found it empty or moving.
     streams: Mutex<Vec<(Weak<QueuedBytes>, Instant)>>,
-}
-
-impl Default for StreamBudget {
-    fn default() -> Self {
-        Self { budget: Budget::with_overdraft(ALL_BYTES, OVERDRAFT), streams: Mutex::default() }
-    }
 }
 
 impl StreamBudget {

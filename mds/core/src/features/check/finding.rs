@@ -64,19 +64,25 @@ impl Finding {
 
 /// Contradiction between the records of one inode. Numbers are differences, because they stay the same while others
 /// change the inode.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, derive_more::Display)]
 pub enum InodeProblem {
     /// Other records of the inode exist, for example a body or names in a directory.
+    #[display("is missing, but other records of it exist")]
     Missing,
     /// The inode has no name, and no record says that it is to be deleted.
+    #[display("has no name and is never deleted")]
     Forgotten,
     /// The inode is in use, and also in the trash. The sweep would delete its content.
+    #[display("is in use, and also in the trash")]
     InTrash,
     /// The link count is too high by this number.
+    #[display("wrong link count, by {_0:+}")]
     Links(i64),
     /// The number of entries of the directory is too high by this number.
+    #[display("wrong number of entries, by {_0:+}")]
     Entries(i64),
     /// The size is too high by this number of bytes, compared with the inline body.
+    #[display("wrong size, by {_0:+} bytes")]
     Size(i64),
 }
 
@@ -102,19 +108,6 @@ impl fmt::Display for Finding {
                 Some((ino, index)) => write!(out, "leaked object: a copy of {index} of {ino} belongs to no snapshot"),
                 None => write!(out, "leaked object: {index} of {ino} belongs to no file"),
             },
-        }
-    }
-}
-
-impl fmt::Display for InodeProblem {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Missing => write!(out, "is missing, but other records of it exist"),
-            Self::Forgotten => write!(out, "has no name and is never deleted"),
-            Self::InTrash => write!(out, "is in use, and also in the trash"),
-            Self::Links(excess) => write!(out, "wrong link count, by {excess:+}"),
-            Self::Entries(excess) => write!(out, "wrong number of entries, by {excess:+}"),
-            Self::Size(excess) => write!(out, "wrong size, by {excess:+} bytes"),
         }
     }
 }

@@ -95,10 +95,8 @@ fn replace_root(view: &mut View<'_>, request: &CloneTreeRequest, source: &Inode)
         return Err(Errno::ENOTDIR.into());
     }
     if ino != view.root() {
-        return refusal(
-            Errno::EINVAL,
-            "this directory has no snapshot, so it is not the one that had this path before: start again",
-        );
+        let message = "this directory has no snapshot, so it is not the one that had this path before: start again";
+        return refusal(Errno::EINVAL, message);
     }
     check_living(view, ino)?;
     let caller = request.caller.as_ref();

@@ -92,9 +92,7 @@ pub(crate) fn join(view: &mut View<'_>, who: Credentials<'_>, draft: Ino, link: 
     if copy_ino == ino {
         return Ok(());
     }
-    if !is_twin(&copy, &file) {
-        return Err(invalid("only two unchanged copies of one file can be joined"));
-    }
+    is_twin(&copy, &file).ok_or_else(|| invalid("only two unchanged copies of one file can be joined"))?;
     if view.ns.handles.is_open(copy_ino) {
         return Err(Errno::EBUSY.into());
     }

@@ -90,7 +90,7 @@ struct Listed {
 type Shape = Vec<(SubtreeId, u64, bool)>;
 
 /// See the [module](self).
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Expirer {
     top: SubtreeId,
     root: Ino,
@@ -144,14 +144,10 @@ impl Expirer {
             rule: subtree.expiry.clone()?,
             since: subtree.expiry_since,
             slots: slots.clone(),
-            slot: None,
-            sent: Sent::Nothing,
-            listed: Listed::default(),
             // The totals may still be incomplete, and a dry run has not needed them either.
             total_bytes: u64::MAX,
-            next_round_at: Duration::ZERO,
             next_look_at: Duration::MAX,
-            next_pass_at: Duration::ZERO,
+            ..Self::default()
         })
     }
 

@@ -15,7 +15,8 @@ use super::walk::{Seniority, Walk};
 use super::{Candidate, Kept, Results, Round};
 
 /// The reason why a file goes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum Cause {
     /// The file has reached its age.
     Age,

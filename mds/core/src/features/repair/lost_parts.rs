@@ -35,9 +35,7 @@ pub fn lost_inode(kind: FileKind) -> InodeRecord {
 /// Ends the mark of a file, so that its lost parts read as zeros.
 pub(crate) fn accept(view: &mut View<'_>, who: Credentials<'_>, ino: Ino, inode: &InodeRecord) -> OpResult<()> {
     lost_bytes(inode).ok_or(Errno::ENODATA)?;
-    if !who.owns(inode) {
-        return Err(Errno::EPERM.into());
-    }
+    who.owns(inode).ok_or(Errno::EPERM)?;
     check_unblocked(view, ino)?;
     let mut changed = InodeRecord { digest: None, ..inode.clone() };
     if in_objects(inode) {

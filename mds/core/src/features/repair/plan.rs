@@ -353,10 +353,8 @@ impl Planner<'_> {
                 Finding::Inode(ino, InodeProblem::Missing) => Key::Body(*ino),
                 _ => continue,
             };
-            bodies
-                .entry(key.file_of_body().unwrap_or_default())
-                .or_default()
-                .insert((remnants::vintage_of_body(&key), key));
+            let of_file = bodies.entry(key.file_of_body().unwrap_or_default()).or_default();
+            of_file.insert((remnants::vintage_of_body(&key), key));
         }
         for (ino, keys) in bodies {
             self.restore_bodies(ino, keys);

@@ -67,9 +67,7 @@ fn look_at(view: &mut View<'_>, ino: Ino) -> OpResult<Option<Arc<Inode>>> {
 /// Reads a living directory of this subtree for a change of one of its names.
 fn own_directory(view: &mut View<'_>, dir: u64, name: &Bytes) -> OpResult<Option<Inode>> {
     let dir = valid(dir)?;
-    if !is_file_name(name) {
-        return Err(invalid("the step has no valid name"));
-    }
+    is_file_name(name).ok_or_else(|| invalid("the step has no valid name"))?;
     check_own(view, dir)?;
     let inode = view.inode(dir)?;
     Ok((is_dir(&inode) && !inode.dead).then(|| (*inode).clone()))

@@ -40,10 +40,8 @@ pub(crate) fn lend(view: &mut View<'_>, request: &LendRequest) -> OpResult<LendR
     view.purpose = Purpose::Loan;
     view.put_record(Key::Version(ino, VersionKind::Lent(vintage)), Some(encode(&lent)));
     // The version of the inode stays, so that no cache drops the content.
-    view.put_inode(
-        ino,
-        Arc::new(Inode { generation: with_vintage(inode.generation, vintage + 1), ..(*inode).clone() }),
-    );
+    let renewed = Inode { generation: with_vintage(inode.generation, vintage + 1), ..(*inode).clone() };
+    view.put_inode(ino, Arc::new(renewed));
     Ok(LendResponse { objects: Some(SharedObjects { ino: ino.0, vintage }), size: inode.size })
 }
 

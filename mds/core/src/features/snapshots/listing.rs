@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_proto::mds::{Caller, IndexHead, ListTreeRequest, ListTreeResponse, Origin, TreeEntry, TreeRest};
-use pando_proto::{Errno, Error, Ino};
+use pando_proto::{Errno, Error, Ino, Result};
 use prost::Message as _;
 
 use super::index::{IndexRead, copy_of_entry};
@@ -49,7 +49,7 @@ struct Page {
 }
 
 /// The reader of the answer to one `ListTree`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct TreeListing {
     snapshot: u32,
     caller: Option<Caller>,
@@ -69,24 +69,17 @@ impl TreeListing {
         dir: &Inode,
         limits: Option<&Limits>,
     ) -> OpResult<Self> {
-        if !is_dir(dir) {
-            return Err(Errno::ENOTDIR.into());
-        }
+        is_dir(dir).ok_or(Errno::ENOTDIR)?;
         let takers = takers_of(request.caller.as_ref(), request.takes_ownership, limits);
         let dir = copy_for(&takers, dir.clone()).ok_or(Errno::EACCES)?;
         // R115: the copy of a lost directory is a file.
-        if !is_dir(&dir) {
-            return Err(corrupt("directory in the snapshot", Ino(dir.inherited_ino)).into());
-        }
+        is_dir(&dir).ok_or_else(|| corrupt("directory in the snapshot", Ino(dir.inherited_ino)))?;
         let mut listing = Self {
             snapshot,
             // The owner of an inode could change its mode in a clone.
             caller: request.caller.clone().map(|caller| Caller { overrides_own_modes: true, ..caller }),
-            open: VecDeque::new(),
-            answer: ListTreeResponse::default(),
             max_entries: MAX_ENTRIES,
-            promised: 0,
-            detail_bytes: 0,
+            ..Self::default()
         };
         if let Some(origin) = unfilled(&dir) {
             let origin = Origin { after: request.after.clone(), ..origin.clone() };
@@ -121,12 +114,7 @@ impl TreeListing {
     ///
     /// # Errors
     /// EPERM if the caller may not read an entry; ESTALE if the snapshot has ended; a record cannot be read.
-    pub fn step(
-        &mut self,
-        excerpt: &mut Excerpt,
-        map: &ClusterMap,
-        cache: &mut IndexCache,
-    ) -> Result<Option<()>, Error> {
+    pub fn step(&mut self, excerpt: &mut Excerpt, map: &ClusterMap, cache: &mut IndexCache) -> Result<Option<()>> {
         // R108: the sweep deletes the records of a snapshot only after this rank has got a map in which it has ended.
         if map.open_snapshot(self.snapshot).is_none() {
             return Err(removed());

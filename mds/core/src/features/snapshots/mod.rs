@@ -98,10 +98,9 @@ impl Namespace {
 
 /// Returns the error for a change below `.snapshots`.
 pub fn read_only() -> Error {
-    Error::explained(
-        Errno::EROFS,
-        "a snapshot cannot be changed: `pando clone` makes a copy, and `pando snapshot rm` removes it".to_owned(),
-    )
+    let message =
+        "a snapshot cannot be changed: `pando clone` makes a copy, and `pando snapshot rm` removes it".to_owned();
+    Error::explained(Errno::EROFS, message)
 }
 
 /// Returns the error for a snapshot that has ended while it was in use.

@@ -34,9 +34,7 @@ fn find_directory(view: &mut View<'_>, who: Credentials<'_>, target: Option<&Tar
 pub(crate) fn list(view: &mut View<'_>, request: &ListSnapshotsRequest) -> OpResult<ListSnapshotsResponse> {
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = find_directory(view, who, request.target.as_ref())?;
-    if !is_dir(&inode) {
-        return Err(Errno::ENOTDIR.into());
-    }
+    is_dir(&inode).ok_or(Errno::ENOTDIR)?;
     who.check(&inode, READ)?;
     if ino == view.root() {
         return Err(Task::ListSnapshots.into());

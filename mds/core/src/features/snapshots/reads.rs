@@ -123,9 +123,7 @@ impl PathRead {
         {
             let (top, snapshot) = read_tree(&mut self.request, context, &self.dir, |tree| {
                 let (top, inode) = find(tree, Credentials::new(request.caller.as_ref()), None, true)?;
-                if !is_dir(&inode) {
-                    return Err(Errno::ENOTDIR.into());
-                }
+                is_dir(&inode).ok_or(Errno::ENOTDIR)?;
                 Ok((top, tree.entered.ok_or_else(|| invalid("the target of ListChanges names no snapshot"))?))
             })?;
             self.changes = Some(Box::new(ChangesRead::new(&self.request.map, snapshot, top, request)?));
@@ -156,9 +154,7 @@ impl PathRead {
                 let (_, dir) = find(tree, who, None, true)?;
                 Ok((dir, tree.entered.unwrap_or(0)))
             })?;
-            if !is_dir(&dir) {
-                return Err(Errno::ENOTDIR.into());
-            }
+            is_dir(&dir).ok_or(Errno::ENOTDIR)?;
             let summary = summarize(context, request, snapshot, &dir)?;
             match unfilled(&dir) {
                 Some(origin) if request.searches_links && !summary.lacks_links => {

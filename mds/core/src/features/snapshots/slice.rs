@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pando_cluster_map::ClusterMap;
 use pando_proto::mds::Origin;
-use pando_proto::{Error, Ino};
+use pando_proto::{Ino, Result};
 use prost::Message as _;
 
 use super::index::{DerivedDir, IndexRead, admits};
@@ -52,12 +52,7 @@ impl SliceRead {
     ///
     /// # Errors
     /// A record cannot be read.
-    pub fn run(
-        &mut self,
-        excerpt: &mut Excerpt,
-        map: &ClusterMap,
-        cache: &mut IndexCache,
-    ) -> Result<Option<Filling>, Error> {
+    pub fn run(&mut self, excerpt: &mut Excerpt, map: &ClusterMap, cache: &mut IndexCache) -> Result<Option<Filling>> {
         let mut read = || {
             if self.levels == 0 && self.use_index(&mut IndexRead { excerpt, cache }, map)? {
                 return Ok(std::mem::take(&mut self.filling));

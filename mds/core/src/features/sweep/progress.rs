@@ -86,7 +86,7 @@ impl Progress {
             self.traced = (self.leftovers.clone(), pass.found.origins.filter(|_| is_whole));
         }
         if let Some(epoch) = pass.found.unused_at.filter(|_| pass.found.has_traced) {
-            self.shared = Some((pass.trace.into_shared(), epoch));
+            self.shared = Some((pass.trace.shared, epoch));
         }
         if pass.found.has_all_versions {
             self.has_lent = pass.found.has_lent;

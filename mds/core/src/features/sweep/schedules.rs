@@ -125,8 +125,5 @@ pub fn scheduled_snapshot(map: &ClusterMap, subtree: SubtreeId, now: i64, date: 
 /// Returns the removal of the snapshots that have expired, if there are any.
 pub fn expired_snapshots(map: &ClusterMap, now: i64) -> Option<RemoveSnapshots> {
     let numbers: Vec<u32> = map.all_snapshots().filter(|it| map.has_expired(it, now)).map(|it| it.number).collect();
-    if numbers.is_empty() {
-        return None;
-    }
-    Some(RemoveSnapshots { numbers, is_expiry: true, ..RemoveSnapshots::default() })
+    (!numbers.is_empty()).then(|| RemoveSnapshots { numbers, is_expiry: true, ..RemoveSnapshots::default() })
 }

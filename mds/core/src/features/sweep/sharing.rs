@@ -57,7 +57,7 @@ struct SeenPins {
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct Trace {
-    shared: Shared,
+    pub shared: Shared,
     /// The snapshots that may lack origins.
     unsure: BTreeMap<u32, SeenPins>,
     pin_count: usize,
@@ -143,10 +143,5 @@ impl Trace {
             }
         }
         Ok(Some(self.unread.is_empty() || self.is_empty()))
-    }
-
-    /// Returns the result, after the end of the walk.
-    pub fn into_shared(self) -> Shared {
-        self.shared
     }
 }

@@ -52,13 +52,8 @@ fn is_unshared(map: &ClusterMap, shared: &Shared, ino: Ino, until: u32, (stamp, 
 
 /// Returns true if the version of a name in a directory has to stay.
 pub(super) fn is_name_read(map: &ClusterMap, shared: &Shared, dir: Ino, until: u32, name: NameVersionRecord) -> bool {
-    !is_unshared(
-        map,
-        shared,
-        dir,
-        until,
-        (name.dentry.unwrap_or_default().stamp, &name.readers.unwrap_or_default().tops),
-    )
+    let readers = (name.dentry.unwrap_or_default().stamp, &name.readers.unwrap_or_default().tops[..]);
+    !is_unshared(map, shared, dir, until, readers)
 }
 
 /// Returns true if a version may end before the closed snapshots that read it. A filled directory keeps no content, and the

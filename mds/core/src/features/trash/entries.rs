@@ -58,7 +58,7 @@ impl Reader<'_> {
         match found {
             FoundInode::Removed(_, inode) if is_dir(inode) => {
                 let mask = if lists { READ | EXECUTE } else { EXECUTE };
-                self.may(inode, mask).then_some(()).ok_or_else(|| Error::posix(Errno::EACCES))
+                self.may(inode, mask).ok_or_else(|| Error::posix(Errno::EACCES))
             }
             _ => Err(Error::posix(Errno::ENOTDIR)),
         }

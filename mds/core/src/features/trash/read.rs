@@ -8,7 +8,7 @@ use pando_cluster_map::dropped_until;
 use pando_proto::mds::{
     ReadTrashRequest, ReadTrashResponse, RemovedNameRecord, SavedInodeRecord, TrashEntry, TrashKey,
 };
-use pando_proto::{Errno, Error, Ino, SubtreeId};
+use pando_proto::{Errno, Error, Ino, Result, SubtreeId};
 use prost::Message as _;
 use rustc_hash::FxBuildHasher;
 
@@ -71,11 +71,7 @@ impl TrashRead {
     ///
     /// # Errors
     /// The way through the removed directories has ended, or the caller may not pass it.
-    pub fn run(
-        &self,
-        context: &mut ReadContext<'_>,
-        ways: &mut PassedWays,
-    ) -> Result<Option<ReadTrashResponse>, Error> {
+    pub fn run(&self, context: &mut ReadContext<'_>, ways: &mut PassedWays) -> Result<Option<ReadTrashResponse>> {
         for_shell(self.answer(context, ways))
     }
 

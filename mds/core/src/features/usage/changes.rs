@@ -116,11 +116,8 @@ impl Ledger {
         let is_counted_fill =
             change.names.iter().any(|(dir, ..)| cache.peek_inode(*dir).is_some_and(has_counted_origin));
         for removal in &change.departed {
-            self.add_file(
-                batch,
-                (Ino(removal.dir), &removal.name),
-                none - Totals::of_file(removal.size, removal.shared_size),
-            );
+            let difference = none - Totals::of_file(removal.size, removal.shared_size);
+            self.add_file(batch, (Ino(removal.dir), &removal.name), difference);
         }
         for staged in change.inodes.iter().filter(|staged| change.departed.iter().all(|it| it.ino != staged.ino.0)) {
             let before = cache.peek_stored(staged.ino).filter(|_| !change.arrived.contains(&staged.ino));

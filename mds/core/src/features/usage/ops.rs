@@ -25,9 +25,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &GetUsageRequest) -> OpResult<Ta
     let who = Credentials::new(request.caller.as_ref());
     let (ino, inode) = find(view, who, request.target.as_ref(), true)?;
     if !request.only_quotas {
-        if !is_dir(&inode) {
-            return Err(Errno::ENOTDIR.into());
-        }
+        is_dir(&inode).ok_or(Errno::ENOTDIR)?;
         who.check(&inode, READ | EXECUTE)?;
         // Only a stored directory has a record of its usage.
         view.check_stored(ino, &inode)?;

@@ -6,9 +6,9 @@ use bytes::{Buf as _, Bytes};
 
 use super::keys::KeyKind;
 use super::reclaim::encode_lists;
-use crate::EngineError;
 use crate::format::{self, Space};
 use crate::view::KeyValues;
+use crate::{EngineError, Result};
 
 /// First address, and first number of a list, of the bodies. Objects reach it after 2 EiB of writes.
 pub(super) const FIRST_OF_BODIES: u64 = 1 << 49;
@@ -32,7 +32,7 @@ pub struct Allocator {
 
 impl Allocator {
     /// Reads the allocators of the objects and of the bodies. One that was never stored has given out nothing.
-    pub fn load(values: &impl KeyValues) -> Result<[Self; 2], EngineError> {
+    pub fn load(values: &impl KeyValues) -> Result<[Self; 2]> {
         let objects = Self::read(values, KeyKind::Allocator)?;
         let bodies = Self::read(values, KeyKind::BodyAllocator)?;
         let store_id = objects.or(bodies).map_or_else(|| uuid::Uuid::new_v4().as_u64_pair().0, |it| it.store_id);
@@ -46,7 +46,7 @@ impl Allocator {
         Self { kind, store_id, next_address: first, next_list: first, saved_bytes: 0 }
     }
 
-    fn read(values: &impl KeyValues, kind: KeyKind) -> Result<Option<Self>, EngineError> {
+    fn read(values: &impl KeyValues, kind: KeyKind) -> Result<Option<Self>> {
         let key = kind.key();
         let Some(sealed) = values.get(Space::Blocks, &key)? else { return Ok(None) };
         let decode = || {

@@ -13,7 +13,7 @@ use super::segments::push_range;
 use super::shared_pages::{self, Candidate};
 use super::stub::{MAX_PACKED_BYTES, MIN_HEAD_BYTES, STUB_BYTES, Stub};
 use super::{Allocator, PAGE_BYTES, Segments};
-use crate::EngineError;
+use crate::Result;
 use crate::compression::{MIN_GAIN_DIVISOR, Packing};
 use crate::fjall::sealed::SealedChange;
 use crate::format::{self, SEAL_BYTES, Space};
@@ -67,7 +67,7 @@ impl BodyPlan {
         changes: &[&SealedChange],
         allocator: Allocator,
         compresses: bool,
-        stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
+        stored: impl Fn(&[u8]) -> Result<Option<Bytes>>,
     ) -> Self {
         let mut plan = Self::of(changes.iter().copied().cloned().collect(), allocator);
         let mut freed = Vec::new();
@@ -153,7 +153,7 @@ impl BodyPlan {
 
 /// Returns the sealed body for a value of the tree. The caller is among [`Segments::body_readers`] from before it has read
 /// that value.
-pub fn whole_body(key: &[u8], stored: Bytes, segments: &Segments) -> Result<Bytes, EngineError> {
+pub fn whole_body(key: &[u8], stored: Bytes, segments: &Segments) -> Result<Bytes> {
     Stub::decode(key, &stored).map_or(Ok(stored), |stub| stub.read(key, segments))
 }
 
@@ -168,7 +168,7 @@ pub struct WithBodies<'v, T> {
 }
 
 impl<T> WithBodies<'_, T> {
-    fn resolve(&self, space: Space, key: &[u8], stored: Bytes) -> Result<Bytes, EngineError> {
+    fn resolve(&self, space: Space, key: &[u8], stored: Bytes) -> Result<Bytes> {
         match Stub::decode(key, &stored).filter(|_| space == Space::Records) {
             None => Ok(stored),
             Some(stub) if self.cuts_bodies => Ok(format::seal(space, key, &stub.head[SEAL_BYTES..MIN_HEAD_BYTES])),
@@ -178,11 +178,11 @@ impl<T> WithBodies<'_, T> {
 }
 
 impl<T: KeyValues> KeyValues for WithBodies<'_, T> {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>> {
         self.values.get(space, key)?.map(|stored| self.resolve(space, key, stored)).transpose()
     }
 
-    fn range(&self, keys: KeyRange<'_>, visit: Visitor<'_, Bytes>) -> Result<(), EngineError> {
+    fn range(&self, keys: KeyRange<'_>, visit: Visitor<'_, Bytes>) -> Result<()> {
         self.values.range(keys, &mut |key, stored| {
             let value = self.resolve(keys.space, &key, stored)?;
             visit(key, value)
@@ -190,7 +190,7 @@ impl<T: KeyValues> KeyValues for WithBodies<'_, T> {
     }
 
     /// Passes the lengths of stubs as they are. Only the lengths of blocks have a meaning.
-    fn lengths(&self, keys: KeyRange<'_>, visit: Visitor<'_, usize>) -> Result<(), EngineError> {
+    fn lengths(&self, keys: KeyRange<'_>, visit: Visitor<'_, usize>) -> Result<()> {
         self.values.lengths(keys, visit)
     }
 }

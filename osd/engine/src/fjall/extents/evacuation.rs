@@ -6,22 +6,22 @@ use super::segments::push_range;
 use super::shared_pages::SharedPage;
 use super::stub::Stub;
 use super::{Allocator, BodyPlan, FreedPages, Segments};
-use crate::EngineError;
 use crate::fjall::sealed::SealedChange;
 use crate::format::Space;
+use crate::{EngineError, Result};
 
 /// The pages of one list.
 pub struct Evacuation {
     list_key: Bytes,
-    pages: Vec<(u64, Result<SharedPage, EngineError>)>,
+    pages: Vec<(u64, Result<SharedPage>)>,
 }
 
 /// Returns the changes that move the remaining pieces of a page into the tree.
 fn moves_out_of(
     address: u64,
     page: SharedPage,
-    stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
-) -> Result<Vec<SealedChange>, EngineError> {
+    stored: impl Fn(&[u8]) -> Result<Option<Bytes>>,
+) -> Result<Vec<SealedChange>> {
     let mut moves = Vec::new();
     for key in page.keys {
         let stub = stored(&key)?.and_then(|value| Stub::decode(&key, &value));
@@ -50,8 +50,8 @@ impl Evacuation {
         self,
         allocator: Allocator,
         mut room: u64,
-        stored: impl Fn(&[u8]) -> Result<Option<Bytes>, EngineError>,
-    ) -> Result<BodyPlan, EngineError> {
+        stored: impl Fn(&[u8]) -> Result<Option<Bytes>>,
+    ) -> Result<BodyPlan> {
         let mut changes = vec![SealedChange { space: Space::Blocks, key: self.list_key.clone(), value: None }];
         let mut freed = Vec::new();
         let mut staying = Vec::new();

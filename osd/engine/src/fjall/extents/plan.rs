@@ -12,9 +12,9 @@ use super::row::{Row, Slot};
 use super::segments::push_range;
 use super::view::{BLOCK_PAGES, page_in_block};
 use super::{Allocator, PAGE_BYTES, PagedView, SPAN_PAGES};
-use crate::format;
 use crate::view::{KeyValues, View as _};
 use crate::{EngineError, ObjectKey};
+use crate::{Result, format};
 
 /// A commit with at most so many pages logs them all, because a second sync costs more than a second copy.
 const MAX_SMALL_COMMIT_PAGES: usize = 64;
@@ -56,7 +56,7 @@ impl PageChanges {
     pub fn new(
         view: &PagedView<'_, impl KeyValues>,
         pages: BTreeMap<(PgId, ObjectKey, u32), Option<Bytes>>,
-    ) -> Result<Self, EngineError> {
+    ) -> Result<Self> {
         let mut changes = Self::default();
         // The pages are sorted, so those of one span follow each other.
         for ((pg, object, page), content) in pages {
@@ -119,7 +119,7 @@ fn take_over_blocks(
     view: &PagedView<'_, impl KeyValues>,
     (pg, object, span): (PgId, ObjectKey, u32),
     change: &mut SpanChange,
-) -> Result<Vec<(Vec<u8>, u32)>, EngineError> {
+) -> Result<Vec<(Vec<u8>, u32)>> {
     const SPAN_BLOCKS: u32 = SPAN_PAGES / BLOCK_PAGES;
     let mut replaced = Vec::new();
     for (block, length) in view.values.blocks(pg, object, span * SPAN_BLOCKS, (span + 1) * SPAN_BLOCKS - 1)? {
@@ -185,11 +185,8 @@ impl PagePlan {
             let address = kept.unwrap_or_else(|| self.allocator.take_address());
             row.set(Slot::new(*page, address, content));
             if is_logged {
-                self.log_page(
-                    KeyKind::LoggedPage.of_object(pg, object, span * SPAN_PAGES + u32::from(*page)),
-                    address,
-                    content,
-                );
+                let key = KeyKind::LoggedPage.of_object(pg, object, span * SPAN_PAGES + u32::from(*page));
+                self.log_page(key, address, content);
             } else {
                 self.direct_pages.push((address, content.clone()));
             }

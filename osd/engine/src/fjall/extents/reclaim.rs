@@ -10,10 +10,10 @@ use bytes::{Buf as _, Bytes};
 use super::keys::KeyKind;
 use super::segments::{by_segment, group_by_segment};
 use super::{SEGMENT_PAGES, Segments};
-use crate::EngineError;
 use crate::fjall::sealed::SealedChange;
 use crate::format::{self, Space};
 use crate::view::{KeyRange, KeyValues};
+use crate::{EngineError, Result};
 
 /// Bytes of the bitmap of a segment.
 const BITMAP_BYTES: usize = SEGMENT_PAGES as usize / 8;
@@ -41,7 +41,7 @@ pub(super) fn encode_lists(ranges: &[Range<u64>]) -> Vec<Bytes> {
 }
 
 /// Returns a sealed value, or no bytes if it is missing or damaged.
-fn get_or_empty(tree: &impl KeyValues, key: &[u8]) -> Result<Bytes, EngineError> {
+fn get_or_empty(tree: &impl KeyValues, key: &[u8]) -> Result<Bytes> {
     match tree.get(Space::Blocks, key) {
         Err(EngineError::Corrupt { .. }) => Ok(Bytes::new()),
         stored => stored.map(Option::unwrap_or_default),
@@ -82,7 +82,7 @@ impl FreedPages {
     }
 
     /// Returns the lists in a tree.
-    pub fn load(tree: &impl KeyValues) -> Result<Vec<Self>, EngineError> {
+    pub fn load(tree: &impl KeyValues) -> Result<Vec<Self>> {
         let mut lists = Vec::new();
         for kind in LISTS {
             tree.lengths(KeyRange::new(Space::Blocks, &kind.key(), Some(&kind.end())), &mut |key, _| {
@@ -99,11 +99,7 @@ impl FreedPages {
 ///
 /// # Errors
 /// The first error. The other segments are done all the same.
-pub fn reclaim(
-    segments: &Segments,
-    tree: &impl KeyValues,
-    lists: &[FreedPages],
-) -> Result<Vec<SealedChange>, EngineError> {
+pub fn reclaim(segments: &Segments, tree: &impl KeyValues, lists: &[FreedPages]) -> Result<Vec<SealedChange>> {
     assert!(!lists.iter().any(FreedPages::are_shared), "R162: a shared page is evacuated before it is freed");
     // An earlier read may still need the pages.
     segments.object_readers.wait();
@@ -118,12 +114,7 @@ pub fn reclaim(
 }
 
 /// Frees pages of one segment. Returns the change of its bitmap of holes.
-fn reclaim_in(
-    segments: &Segments,
-    tree: &impl KeyValues,
-    segment: u64,
-    ranges: &[Range<u64>],
-) -> Result<SealedChange, EngineError> {
+fn reclaim_in(segments: &Segments, tree: &impl KeyValues, segment: u64, ranges: &[Range<u64>]) -> Result<SealedChange> {
     let key = KeyKind::Holes.numbered(segment);
     // With a damaged bitmap, the file of the segment stays although it consists of holes.
     let mut holes = format::unseal(Space::Blocks, &key, &get_or_empty(tree, &key)?).unwrap_or_default().to_vec();

@@ -22,8 +22,9 @@ use rustix::io::{Errno, pwritev};
 use super::readers::Readers;
 use super::sizes::{SegmentBytes, SegmentSizes};
 use super::{Allocator, PAGE_BYTES, SEGMENT_PAGES};
+use crate::directory::if_present;
 use crate::read_pool::note_progress;
-use crate::{DirectoryError, EngineError, io_error};
+use crate::{DirectoryError, EngineError, Result, io_error};
 
 const DIRECTORY: &str = "extents";
 const MAGIC: [u8; 8] = *b"PandoEx1";
@@ -120,7 +121,7 @@ impl Segments {
     }
 
     /// Returns the bytes that the files take on the disk.
-    pub fn held_bytes(&self) -> Result<SegmentBytes, EngineError> {
+    pub fn held_bytes(&self) -> Result<SegmentBytes> {
         self.sizes.total(&self.dir, |segment| self.path(segment)).map_err(|error| EngineError::Io(error.to_string()))
     }
 
@@ -180,7 +181,7 @@ impl Segments {
     }
 
     /// Notes an attempt to change a file, and converts its error.
-    fn end_change(&self, segment: u64, outcome: io::Result<()>) -> Result<(), EngineError> {
+    fn end_change(&self, segment: u64, outcome: io::Result<()>) -> Result<()> {
         self.sizes.note_change(segment);
         outcome.map_err(|error| match io_error(&error) {
             EngineError::Full => EngineError::Full,
@@ -209,7 +210,7 @@ impl Segments {
     ///
     /// # Errors
     /// [`EngineError::Full`], [`EngineError::Io`].
-    pub fn allocate(&self, addresses: Range<u64>) -> Result<(), EngineError> {
+    pub fn allocate(&self, addresses: Range<u64>) -> Result<()> {
         for (segment, part) in by_segment(addresses) {
             let allocate = || {
                 let file = self.open_for_writes(segment)?;
@@ -235,7 +236,7 @@ impl Segments {
     ///
     /// # Errors
     /// [`EngineError::Full`], [`EngineError::Io`].
-    pub fn write(&self, pages: &[(u64, Bytes)]) -> Result<(), EngineError> {
+    pub fn write(&self, pages: &[(u64, Bytes)]) -> Result<()> {
         for pages in pages.chunk_by(|left, right| segment_of(left.0) == segment_of(right.0)) {
             let segment = segment_of(pages[0].0);
             let write = || {
@@ -250,7 +251,7 @@ impl Segments {
     }
 
     /// Turns pages into holes, durably. A file system without holes keeps them until their segment is removed.
-    pub(super) fn punch(&self, segment: u64, ranges: &[Range<u64>]) -> Result<(), EngineError> {
+    pub(super) fn punch(&self, segment: u64, ranges: &[Range<u64>]) -> Result<()> {
         let punch = || {
             let file = File::options().write(true).open(self.path(segment))?;
             for range in ranges {
@@ -266,12 +267,10 @@ impl Segments {
     }
 
     /// Removes a segment without pages, durably.
-    pub(super) fn remove(&self, segment: u64) -> Result<(), EngineError> {
+    pub(super) fn remove(&self, segment: u64) -> Result<()> {
         self.open_files().pop(&segment);
-        match fs::remove_file(self.path(segment)).and_then(|()| sync_directory(&self.dir)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => self.end_change(segment, Ok(())),
-            outcome => self.end_change(segment, outcome),
-        }
+        let removed = fs::remove_file(self.path(segment)).and_then(|()| sync_directory(&self.dir));
+        self.end_change(segment, if_present(removed).map(drop))
     }
 }
 

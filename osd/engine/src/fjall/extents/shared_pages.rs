@@ -14,8 +14,8 @@ use rustix::io::Errno;
 
 use super::segments::is_lost;
 use super::{PAGE_BYTES, Segments};
-use crate::EngineError;
 use crate::format::{self, Space};
+use crate::{EngineError, Result};
 
 const HEADER_BYTES: usize = 6;
 /// A page is written only if so many bytes stay unused, at most.
@@ -97,7 +97,7 @@ pub(super) struct SharedPage {
 
 impl SharedPage {
     /// Returns `None` for a page that is freed, lost or damaged.
-    pub fn read(segments: &Segments, address: u64) -> Result<Option<Self>, EngineError> {
+    pub fn read(segments: &Segments, address: u64) -> Result<Option<Self>> {
         let mut page = vec![0; PAGE_BYTES];
         match segments.read(address, &mut page) {
             // Each further attempt to read a bad sector would stall the disk.

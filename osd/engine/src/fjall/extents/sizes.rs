@@ -2,14 +2,14 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fs;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
 use super::SEGMENT_PAGES;
 use super::allocator::FIRST_OF_BODIES;
-use crate::directory::allocated_bytes;
+use crate::directory::{allocated_bytes, if_present};
 
 /// See the [module](self).
 #[derive(Default)]
@@ -63,10 +63,7 @@ impl SegmentSizes {
 }
 
 fn list(dir: &Path) -> io::Result<HashSet<u64>> {
-    let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(HashSet::new()),
-        entries => entries?,
-    };
+    let Some(entries) = if_present(fs::read_dir(dir))? else { return Ok(HashSet::new()) };
     let number = |entry: fs::DirEntry| u64::from_str_radix(entry.file_name().to_str()?, 16).ok();
     entries.filter_map(|entry| entry.map(number).transpose()).collect()
 }

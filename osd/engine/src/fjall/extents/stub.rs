@@ -18,9 +18,9 @@ use pando_osd_core::keys::BODY_HEAD_BYTES;
 
 use super::segments::is_lost;
 use super::{PAGE_BYTES, Segments};
-use crate::EngineError;
 use crate::compression::Packing;
 use crate::format::{self, SEAL_BYTES, Space};
+use crate::{EngineError, Result};
 
 /// Bytes of a sealed value that stay in the tree in any case, so that a scan of the heads reads no page.
 pub(super) const MIN_HEAD_BYTES: usize = SEAL_BYTES + BODY_HEAD_BYTES;
@@ -132,7 +132,7 @@ impl Stub {
     }
 
     /// Returns the whole sealed value.
-    pub fn read(&self, key: &[u8], segments: &Segments) -> Result<Bytes, EngineError> {
+    pub fn read(&self, key: &[u8], segments: &Segments) -> Result<Bytes> {
         match self.read_stored(segments).map(|stored| self.unpack(stored)) {
             Ok(value) if format::unseal(Space::Records, key, &value).is_ok() => Ok(value),
             Err(error) if !is_lost(&error) => {

@@ -1,6 +1,6 @@
 //! Reads of pages: from the log, from a segment, or from a block of an older format.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 
 use bytes::{Buf as _, Bytes};
 use pando_proto::PgId;
@@ -11,7 +11,7 @@ use super::{PAGE_BYTES, SPAN_PAGES, Segments, page_of};
 use crate::fjall::sealed::SealedChange;
 use crate::format::{self, BLOCK_BYTES, Space};
 use crate::view::{KeyRange, KeyValues, KvView, View, readable_end};
-use crate::{EngineError, ObjectKey};
+use crate::{EngineError, ObjectKey, Result};
 
 /// Pages of a block.
 pub(super) const BLOCK_PAGES: u32 = (BLOCK_BYTES / PAGE_BYTES) as u32;
@@ -26,7 +26,7 @@ pub struct PagedView<'v, T> {
 }
 
 /// Returns whether a tree has any block.
-pub fn has_blocks(values: &impl KeyValues) -> Result<bool, EngineError> {
+pub fn has_blocks(values: &impl KeyValues) -> Result<bool> {
     let mut is_found = false;
     let first_pg = format::pg_key(format::pg_from_number(0));
     values.lengths(KeyRange::new(Space::Blocks, &first_pg, Some(&keys::PREFIX)), &mut |_, _| {
@@ -47,10 +47,7 @@ fn decode_logged_page(key: &[u8], sealed: &Bytes) -> Option<(u64, Bytes)> {
 ///
 /// # Errors
 /// [`EngineError::Full`], [`EngineError::Io`].
-pub fn write_logged_pages<'c>(
-    segments: &Segments,
-    changes: impl Iterator<Item = &'c SealedChange>,
-) -> Result<(), EngineError> {
+pub fn write_logged_pages<'c>(segments: &Segments, changes: impl Iterator<Item = &'c SealedChange>) -> Result<()> {
     let decode = |change: &SealedChange| decode_logged_page(&change.key, change.value.as_ref()?);
     let pages: Option<Vec<_>> = changes.filter(|change| keys::is_logged_page(change)).map(decode).collect();
     let mut pages =
@@ -64,13 +61,13 @@ pub fn write_logged_pages<'c>(
     segments.write(&pages)
 }
 
-fn decode_row(pg: PgId, object: ObjectKey, key: &[u8], sealed: &Bytes) -> Result<Row, EngineError> {
+fn decode_row(pg: PgId, object: ObjectKey, key: &[u8], sealed: &Bytes) -> Result<Row> {
     let row = format::unseal(Space::Blocks, key, sealed).ok().and_then(|bytes| Row::decode(&bytes));
     row.ok_or_else(|| EngineError::Corrupt { what: format!("the index of object {object} of pg {pg}") })
 }
 
 impl<T: KeyValues> PagedView<'_, T> {
-    pub(super) fn row(&self, pg: PgId, object: ObjectKey, span: u32) -> Result<Row, EngineError> {
+    pub(super) fn row(&self, pg: PgId, object: ObjectKey, span: u32) -> Result<Row> {
         let key = KeyKind::Row.of_object(pg, object, span);
         let sealed = self.values.0.get(Space::Blocks, &key)?;
         sealed.map_or(Ok(Row::default()), |sealed| decode_row(pg, object, &key, &sealed))
@@ -84,7 +81,7 @@ impl<T: KeyValues> PagedView<'_, T> {
         span: u32,
         extent: &[Slot],
         buffer: &mut [u8],
-    ) -> Result<(), EngineError> {
+    ) -> Result<()> {
         if let Some(frame) = extent[0].frame() {
             let page = span * SPAN_PAGES + u32::from(extent[0].page);
             let last_address = extent[0].address + frame.packing.packed_pages() as u64 - 1;
@@ -111,7 +108,7 @@ impl<T: KeyValues> PagedView<'_, T> {
     }
 
     /// Fills `buffer` with an extent in a frame. The error is `None` if the stored bytes are damaged.
-    fn read_frame(&self, frame: Frame, extent: &[Slot], buffer: &mut [u8]) -> Result<(), Option<std::io::Error>> {
+    fn read_frame(&self, frame: Frame, extent: &[Slot], buffer: &mut [u8]) -> Result<(), Option<io::Error>> {
         let mut stored = vec![0; frame.packing.packed_pages() * PAGE_BYTES];
         self.segments.read(extent[0].address, &mut stored)?;
         let whole_bytes = (frame.packing.plain_bytes as usize).next_multiple_of(PAGE_BYTES);
@@ -143,7 +140,7 @@ impl<T: KeyValues> PagedView<'_, T> {
         object: ObjectKey,
         page: u32,
         address: u64,
-        error: Option<std::io::Error>,
+        error: Option<io::Error>,
     ) -> EngineError {
         let what = format!("page {page} of object {object} of pg {pg}");
         match error {
@@ -156,7 +153,7 @@ impl<T: KeyValues> PagedView<'_, T> {
     }
 
     /// Copies blocks into a buffer that begins with the page `first`. No page belongs to both a block and a row.
-    fn read_blocks(&self, pg: PgId, object: ObjectKey, first: u32, buffer: &mut [u8]) -> Result<(), EngineError> {
+    fn read_blocks(&self, pg: PgId, object: ObjectKey, first: u32, buffer: &mut [u8]) -> Result<()> {
         let last = first + (buffer.len() / PAGE_BYTES) as u32 - 1;
         for block in first / BLOCK_PAGES..=last / BLOCK_PAGES {
             let Some(content) = self.values.block(pg, object, block)? else { continue };
@@ -185,7 +182,7 @@ impl<T: KeyValues> View for PagedView<'_, T> {
         PAGE_BYTES
     }
 
-    fn block(&self, pg: PgId, object: ObjectKey, page: u32) -> Result<Option<Bytes>, EngineError> {
+    fn block(&self, pg: PgId, object: ObjectKey, page: u32) -> Result<Option<Bytes>> {
         let span = page / SPAN_PAGES;
         if let Some(slot) = self.row(pg, object, span)?.get((page % SPAN_PAGES) as u8) {
             let mut content = vec![0; PAGE_BYTES];
@@ -199,7 +196,7 @@ impl<T: KeyValues> View for PagedView<'_, T> {
         Ok(self.values.block(pg, object, page / BLOCK_PAGES)?.and_then(|block| page_in_block(&block, page)))
     }
 
-    fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>, EngineError> {
+    fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>> {
         let mut found = Vec::new();
         let keys = KeyKind::Row.range(pg, object, first / SPAN_PAGES, last / SPAN_PAGES);
         self.values.0.range(KeyRange::new(Space::Blocks, &keys.start, Some(&keys.end)), &mut |key, sealed| {
@@ -223,7 +220,7 @@ impl<T: KeyValues> View for PagedView<'_, T> {
         Ok(found)
     }
 
-    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
+    fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes> {
         let Some(end) = readable_end(self, pg, object, offset, length)? else { return Ok(Bytes::new()) };
         let first = page_of(offset);
         let last = page_of(end - 1);

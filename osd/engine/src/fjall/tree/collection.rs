@@ -17,7 +17,7 @@ use fjall::{AbstractTree as _, Keyspace, LsmError};
 use super::merges::{largest_merge_bytes, moved_bytes};
 use super::store::{MERGE_TABLES, Store, bytes_of_tables};
 use super::{MARGIN_BYTES, engine_error, rewrite, tree_error};
-use crate::EngineError;
+use crate::{EngineError, Result};
 
 /// All tables of a keyspace are merged if they have at most this multiple of the deleted bytes.
 const MAX_MERGE_COST: u64 = 8;
@@ -70,7 +70,7 @@ impl<'s> Collection<'s> {
     }
 
     /// Frees the space of about `garbage_bytes` of deleted values. Returns false if another pass may free more.
-    pub fn run(&self, garbage_bytes: u64) -> Result<bool, EngineError> {
+    pub fn run(&self, garbage_bytes: u64) -> Result<bool> {
         self.flush()?;
         // The flush has written all deletes into tables, where merges find them.
         let mut is_complete = true;
@@ -90,7 +90,7 @@ impl<'s> Collection<'s> {
         Ok(is_complete && !(self.is_stopping)())
     }
 
-    fn flush(&self) -> Result<(), EngineError> {
+    fn flush(&self) -> Result<()> {
         self.store.flush()?;
         self.store.release_replaced();
         Ok(())
@@ -98,7 +98,7 @@ impl<'s> Collection<'s> {
 
     /// Returns the free bytes that a step may use. Commits go on meanwhile. So a step takes the space that a full OSD
     /// keeps free, or half of what is left before the disk is nearly full.
-    fn spare_bytes(&self) -> Result<u64, EngineError> {
+    fn spare_bytes(&self) -> Result<u64> {
         let usage = self.store.usage()?;
         let kept_bytes = MERGE_TABLES * self.store.table_bytes + usage.total_bytes / KEPT_SPACE_DIVISOR;
         // The other databases on the disk may begin a step at the same time.
@@ -109,7 +109,7 @@ impl<'s> Collection<'s> {
     }
 
     /// Returns whether a step may write so many bytes. The reserve is used if necessary.
-    fn claim(&self, bytes: u64) -> Result<bool, EngineError> {
+    fn claim(&self, bytes: u64) -> Result<bool> {
         if bytes > self.spare_bytes()? {
             return Ok(false);
         }
@@ -118,7 +118,7 @@ impl<'s> Collection<'s> {
     }
 
     /// Merges tables, so that deletes reach the values that they hide. Returns true if all tables were merged.
-    fn merge(&self, keyspace: &Keyspace, garbage_bytes: u64) -> Result<bool, EngineError> {
+    fn merge(&self, keyspace: &Keyspace, garbage_bytes: u64) -> Result<bool> {
         let is_cheap = bytes_of_tables(keyspace) <= garbage_bytes.saturating_mul(MAX_MERGE_COST);
         if !is_cheap || !self.claim(self.full_merge_bytes(keyspace)?)? {
             self.merge_some(keyspace)?;
@@ -131,7 +131,7 @@ impl<'s> Collection<'s> {
     }
 
     /// Returns an upper bound for the bytes that a merge of all tables writes, or else more than the spare bytes.
-    fn full_merge_bytes(&self, keyspace: &Keyspace) -> Result<u64, EngineError> {
+    fn full_merge_bytes(&self, keyspace: &Keyspace) -> Result<u64> {
         let table_bytes = bytes_of_tables(keyspace);
         if keyspace.is_kv_separated() {
             return Ok(table_bytes + moved_bytes(keyspace));
@@ -152,7 +152,7 @@ impl<'s> Collection<'s> {
     }
 
     /// Merges a few tables at a time, as long as the disk has space for the next merge.
-    fn merge_some(&self, keyspace: &Keyspace) -> Result<(), EngineError> {
+    fn merge_some(&self, keyspace: &Keyspace) -> Result<()> {
         // The tiny ratio makes every level too large, except the last one.
         let strategy = Leveled::default()
             .with_l0_threshold(1)
@@ -170,7 +170,7 @@ impl<'s> Collection<'s> {
 
     /// Moves tables down until no large merge is pending, because the space for such a merge is lost for files. A call ends
     /// after some seconds, so that garbage is collected in between.
-    pub fn get_ahead_of_large_merges(&self) -> Result<(), EngineError> {
+    pub fn get_ahead_of_large_merges(&self) -> Result<()> {
         // With this ratio, fjall takes the largest level above the last one. It does the smaller merges there first.
         let draining =
             Leveled::default().with_table_target_size(self.store.table_bytes).with_level_ratio_policy(vec![1.0]);
@@ -199,7 +199,7 @@ impl<'s> Collection<'s> {
     }
 
     /// Runs the merge that a strategy chooses. Returns false if there is none.
-    fn merge_once(&self, keyspace: &Keyspace, strategy: &Arc<Leveled>) -> Result<bool, EngineError> {
+    fn merge_once(&self, keyspace: &Keyspace, strategy: &Arc<Leveled>) -> Result<bool> {
         let before = keyspace.tree.current_version().id();
         let merge = || keyspace.tree.compact(strategy.clone(), self.store.oldest_snapshot());
         self.store.guard_merge(merge)?.map_err(|e| self.merge_error(e))?;
@@ -211,7 +211,7 @@ impl<'s> Collection<'s> {
     }
 
     /// Rewrites the tables with much garbage. Returns false if another pass may free more.
-    fn rewrite_tables(&self, keyspace: &Keyspace) -> Result<bool, EngineError> {
+    fn rewrite_tables(&self, keyspace: &Keyspace) -> Result<bool> {
         let began = Instant::now();
         let mut has_rewritten = false;
         for range in rewrite::ranges_with_deletes(keyspace)? {
@@ -232,7 +232,7 @@ impl<'s> Collection<'s> {
 
     /// Deletes value files without live values, and moves the live values out of those with much garbage. Returns false
     /// if another pass may free more.
-    fn collect_values(&self) -> Result<bool, EngineError> {
+    fn collect_values(&self) -> Result<bool> {
         let blocks = &self.store.blocks;
         let began = Instant::now();
         for _ in 0..MAX_VALUE_ROUNDS {

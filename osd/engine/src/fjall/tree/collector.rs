@@ -17,7 +17,7 @@ use parking_lot::{Condvar, Mutex};
 use super::collection::Collection;
 use super::garbage::{DeletedData, GarbageCounters};
 use super::store::{MARKER_BYTES, OWN_KEYS, Store};
-use crate::{EngineError, Usage};
+use crate::{EngineError, Result, Usage};
 
 /// The time between two checks whether there is garbage to collect.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(5);
@@ -103,7 +103,7 @@ pub(super) struct Collector {
 }
 
 impl Collector {
-    pub fn start(store: Store) -> Result<Self, EngineError> {
+    pub fn start(store: Store) -> Result<Self> {
         let state = Arc::new(CollectorState::default());
         let GarbageCounters { deleted, collected } = initial_counters(&store);
         state.activity.set_deleted(deleted);

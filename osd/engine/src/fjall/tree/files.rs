@@ -8,6 +8,7 @@ use fjall::LsmError;
 
 use super::engine_error;
 use super::journal::is_empty;
+use crate::directory::if_present;
 use crate::fjall::position::Position;
 use crate::{DirectoryError, EngineError};
 
@@ -30,9 +31,7 @@ pub(super) fn check(dir: &Path) -> Result<(), DirectoryError> {
     }
     let missing = |file: PathBuf| DirectoryError::damaged_store(dir, &file, "is missing".to_owned());
     let version = dir.join(VERSION);
-    if !version.exists() {
-        return Err(missing(version));
-    }
+    version.exists().ok_or_else(|| missing(version))?;
     // The lock has no content.
     File::options().create(true).truncate(false).write(true).open(dir.join(LOCK)).map_err(io)?;
     let keyspaces = entries(&dir.join(KEYSPACES)).map_err(io)?;
@@ -57,10 +56,7 @@ fn has_content(dir: &Path) -> io::Result<bool> {
 }
 
 fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    match fs::read_dir(dir) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        found => found?.map(|entry| Ok(entry?.path())).collect(),
-    }
+    if_present(fs::read_dir(dir))?.into_iter().flatten().map(|entry| Ok(entry?.path())).collect()
 }
 
 /// Converts an error in opening the database. The new error names the file and says what to do.

@@ -5,7 +5,7 @@
 
 use super::engine_error;
 use super::store::{OWN_KEYS, Store};
-use crate::EngineError;
+use crate::{EngineError, Result};
 
 /// Amount of deleted data since the database was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl GarbageCounters {
     ///
     /// # Errors
     /// The database cannot be read.
-    pub fn load(store: &Store) -> Result<Option<Self>, EngineError> {
+    pub fn load(store: &Store) -> Result<Option<Self>> {
         let read = |key: &[u8]| {
             let value = store.headers.get(key).map_err(engine_error)?;
             Ok::<_, EngineError>(value.and_then(|bytes| DeletedData::decode(&bytes)))

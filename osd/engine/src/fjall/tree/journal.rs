@@ -24,7 +24,7 @@ use pando_rpc::directory::sync as sync_directory;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::DirectoryError;
-use crate::directory::allocated_bytes;
+use crate::directory::{allocated_bytes, if_present};
 use crate::fjall::position::Position;
 
 const START: u8 = 1;
@@ -133,10 +133,7 @@ pub(super) fn newest(dir: &Path) -> io::Result<u64> {
 
 /// Returns the journals, oldest first. Files with other names are ignored; fjall reports them.
 fn journals(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
-    let entries = match std::fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
+    let Some(entries) = if_present(std::fs::read_dir(dir))? else { return Ok(Vec::new()) };
     let mut found = Vec::new();
     for entry in entries {
         let path = entry?.path();

@@ -10,14 +10,14 @@ use fjall::compaction::Leveled;
 use fjall::{AbstractTree as _, Keyspace};
 
 use super::store::{MARKER_BYTES, Store};
-use crate::EngineError;
 use crate::background::BackgroundThread;
+use crate::{EngineError, Result};
 
 /// The time between two checks whether a merge is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Starts the thread. After a request to stop, it completes its present merge, and begins no further one.
-pub(super) fn start(store: Store) -> Result<BackgroundThread, EngineError> {
+pub(super) fn start(store: Store) -> Result<BackgroundThread> {
     BackgroundThread::start("pando-merge", "merges tables", move |stopped| run(&store, stopped))
 }
 
@@ -47,7 +47,7 @@ fn run(store: &Store, stopped: &Receiver<()>) {
 
 /// Runs the next merge of a keyspace, if one is due and the disk has space for it. Returns whether it did. `tried` is the
 /// version of the keyspace at the last attempt, because the search for a merge visits all tables.
-pub(super) fn merge_due(store: &Store, keyspace: &Keyspace, tried: &mut Option<u64>) -> Result<bool, EngineError> {
+pub(super) fn merge_due(store: &Store, keyspace: &Keyspace, tried: &mut Option<u64>) -> Result<bool> {
     let version = Some(keyspace.tree.current_version().id());
     if version == *tried {
         return Ok(false);

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::disk::disk_usage;
-use crate::{EngineError, Usage};
+use crate::{Result, Usage};
 
 const FILE_NAME: &str = "reserve";
 /// Size of the file. A small disk keeps a part of its size.
@@ -46,12 +46,12 @@ impl Reserve {
         *self.held_bytes()
     }
 
-    fn disk_usage(&self) -> Result<Usage, EngineError> {
+    fn disk_usage(&self) -> Result<Usage> {
         disk_usage(&self.path.with_file_name("."))
     }
 
     /// Returns the space of the disk. The reserve counts as free.
-    pub fn usage(&self) -> Result<Usage, EngineError> {
+    pub fn usage(&self) -> Result<Usage> {
         let held = self.held_bytes();
         let usage = self.disk_usage()?;
         Ok(Usage { used_bytes: usage.used_bytes.saturating_sub(*held), ..usage })
@@ -63,7 +63,7 @@ impl Reserve {
     }
 
     /// Makes so many bytes available, by shrinking the file if necessary.
-    pub fn provide(&self, bytes: u64) -> Result<(), EngineError> {
+    pub fn provide(&self, bytes: u64) -> Result<()> {
         let mut held = self.held_bytes();
         if *held == 0 {
             return Ok(());
@@ -82,7 +82,7 @@ impl Reserve {
     }
 
     /// Gives the file its full size, if there is enough space for it.
-    pub fn refill(&self, needed_bytes: u64) -> Result<(), EngineError> {
+    pub fn refill(&self, needed_bytes: u64) -> Result<()> {
         let mut held = self.held_bytes();
         let usage = self.disk_usage()?;
         let bytes = RESERVE_BYTES.min(usage.total_bytes / RESERVE_DIVISOR);

@@ -13,7 +13,7 @@ use prost::encoding::decode_varint;
 
 use super::store::Store;
 use super::{engine_error, tree_error};
-use crate::EngineError;
+use crate::Result;
 
 /// Upper bound for the bytes of an entry beside its key and value, in a table or a journal.
 const ENTRY_OVERHEAD_BYTES: u64 = 24;
@@ -31,7 +31,7 @@ pub(super) fn entry_bytes(key: &[u8], value: &[u8]) -> u64 {
 
 /// Returns the key ranges of the tables with keys that newer tables delete. The table with the largest share comes
 /// first.
-pub(super) fn ranges_with_deletes(keyspace: &Keyspace) -> Result<Vec<KeyRange>, EngineError> {
+pub(super) fn ranges_with_deletes(keyspace: &Keyspace) -> Result<Vec<KeyRange>> {
     let version = keyspace.tree.current_version();
     // The newest run comes first. The tables of a run are sorted, and do not overlap.
     let runs: Vec<_> = version.iter_levels().flat_map(|level| level.iter()).collect();
@@ -60,7 +60,7 @@ fn visit_range(
     keyspace: &Keyspace,
     range: &KeyRange,
     mut visit: impl FnMut(InternalValue, bool) -> ControlFlow<()>,
-) -> Result<bool, EngineError> {
+) -> Result<bool> {
     let version = keyspace.tree.current_version();
     for table in version.iter_tables().filter(|table| table.metadata.key_range.overlaps_with_key_range(range)) {
         let is_within = range.contains_range(&table.metadata.key_range);
@@ -80,7 +80,7 @@ pub(super) fn range_cost(
     range: &KeyRange,
     garbage_divisor: u64,
     gives_up: impl Fn(u64) -> bool,
-) -> Result<Option<u64>, EngineError> {
+) -> Result<Option<u64>> {
     let mut seen = BTreeSet::new();
     let mut written_bytes = 0;
     let mut garbage_bytes = 0;
@@ -100,7 +100,7 @@ pub(super) fn range_cost(
 
 /// Commits the current state of each key of a range again, and deletes all tables within the range. The keyspace must
 /// not have separated values.
-pub(super) fn rewrite_range(store: &Store, keyspace: &Keyspace, range: &KeyRange) -> Result<(), EngineError> {
+pub(super) fn rewrite_range(store: &Store, keyspace: &Keyspace, range: &KeyRange) -> Result<()> {
     let commits = store.lock_commits()?;
     // After this wait, the batch below does not have to wait for the workers, which need the next lock.
     store.wait_for_workers()?;
@@ -131,11 +131,7 @@ pub(super) fn rewrite_range(store: &Store, keyspace: &Keyspace, range: &KeyRange
 
 /// Returns the value files of which at least one part in `garbage_divisor` is garbage. The files with the largest share
 /// are chosen, as long as their live values have at most `max_bytes`.
-pub(super) fn stale_value_files(
-    blocks: &Keyspace,
-    garbage_divisor: u64,
-    max_bytes: u64,
-) -> Result<BTreeSet<u64>, EngineError> {
+pub(super) fn stale_value_files(blocks: &Keyspace, garbage_divisor: u64, max_bytes: u64) -> Result<BTreeSet<u64>> {
     let version = blocks.tree.current_version();
     let mut live_bytes: BTreeMap<u64, u64> = BTreeMap::new();
     for table in version.iter_tables() {
@@ -164,7 +160,7 @@ pub(super) fn stale_value_files(
 }
 
 /// Commits the current state of each block again that has a value in one of these files.
-pub(super) fn rewrite_values(store: &Store, files: &BTreeSet<u64>) -> Result<(), EngineError> {
+pub(super) fn rewrite_values(store: &Store, files: &BTreeSet<u64>) -> Result<()> {
     let mut keys = Vec::new();
     for table in store.blocks.tree.current_version().iter_tables() {
         let links = table.list_blob_file_references().map_err(tree_error)?.unwrap_or_default();
@@ -198,11 +194,7 @@ fn value_file(entry: &InternalValue) -> Option<u64> {
 }
 
 /// Writes the current values of these keys in one synced batch. The caller holds the lock of the commits.
-fn commit_again(
-    store: &Store,
-    keyspace: &Keyspace,
-    keys: impl IntoIterator<Item = UserKey>,
-) -> Result<(), EngineError> {
+fn commit_again(store: &Store, keyspace: &Keyspace, keys: impl IntoIterator<Item = UserKey>) -> Result<()> {
     let mut batch = store.database.batch().durability(Some(PersistMode::SyncData));
     for key in keys {
         match keyspace.get(&key).map_err(engine_error)? {

@@ -15,7 +15,7 @@ use super::merges::{MAX_MERGE_TABLES, bytes_in_transit, largest_merge_bytes, mov
 use super::reserve::Reserve;
 use super::{engine_error, tree_error};
 use crate::fjall::position::JournalPosition;
-use crate::{EngineError, Usage};
+use crate::{EngineError, Result, Usage};
 
 /// Keys of the engine's own values.
 pub(super) struct OwnKeys {
@@ -82,7 +82,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub fn lock_commits(&self) -> Result<MutexGuard<'_, JournalPosition>, EngineError> {
+    pub fn lock_commits(&self) -> Result<MutexGuard<'_, JournalPosition>> {
         self.committing.lock().map_err(|_| EngineError::Io("an earlier commit panicked".to_owned()))
     }
 
@@ -97,13 +97,11 @@ impl Store {
     ///
     /// # Errors
     /// The errors are those of a commit.
-    pub fn flush(&self) -> Result<(), EngineError> {
+    pub fn flush(&self) -> Result<()> {
         // Without the lock, a commit that has passed its own wait could meet these sealed memtables inside fjall.
         let commits = self.lock_commits()?;
         self.wait_for_workers()?;
-        if !self.has_space() {
-            return Err(EngineError::Full);
-        }
+        self.has_space().ok_or(EngineError::Full)?;
         // The batch is synced like every other one, because the check of the journal after a power cut relies on that.
         let mut batch = self.database.batch().durability(Some(PersistMode::SyncData));
         for keyspace in self.keyspaces() {
@@ -163,15 +161,13 @@ impl Store {
     ///
     /// # Errors
     /// The errors are those of a commit.
-    pub fn put_own(&self, key: &'static [u8], value: &[u8]) -> Result<(), EngineError> {
+    pub fn put_own(&self, key: &'static [u8], value: &[u8]) -> Result<()> {
         self.wait_for_keyspace(&self.headers)?;
-        if !self.has_space() {
-            return Err(EngineError::Full);
-        }
+        self.has_space().ok_or(EngineError::Full)?;
         self.commit_own(key, value)
     }
 
-    fn commit_own(&self, key: &'static [u8], value: &[u8]) -> Result<(), EngineError> {
+    fn commit_own(&self, key: &'static [u8], value: &[u8]) -> Result<()> {
         self.check()?;
         let mut batch = self.database.batch().durability(Some(PersistMode::SyncData));
         batch.insert(&self.headers, key, value);
@@ -183,7 +179,7 @@ impl Store {
     ///
     /// # Errors
     /// A worker or a commit has failed.
-    pub fn check(&self) -> Result<(), EngineError> {
+    pub fn check(&self) -> Result<()> {
         self.check_merges()?;
         self.database.persist(PersistMode::Buffer).map_err(engine_error)
     }
@@ -205,11 +201,11 @@ impl Store {
     ///
     /// # Errors
     /// The workers have failed.
-    pub fn wait_for_workers(&self) -> Result<(), EngineError> {
+    pub fn wait_for_workers(&self) -> Result<()> {
         self.keyspaces().into_iter().try_for_each(|keyspace| self.wait_for_keyspace(keyspace))
     }
 
-    fn wait_for_keyspace(&self, keyspace: &Keyspace) -> Result<(), EngineError> {
+    fn wait_for_keyspace(&self, keyspace: &Keyspace) -> Result<()> {
         self.check_merges()?;
         while is_behind(keyspace) {
             self.check()?;
@@ -225,7 +221,7 @@ impl Store {
     }
 
     /// Runs one merge, if the keyspace has too many new tables and the collector merges none.
-    fn force_merge(&self, merging: &MergeLock<'_>, keyspace: &Keyspace) -> Result<(), EngineError> {
+    fn force_merge(&self, merging: &MergeLock<'_>, keyspace: &Keyspace) -> Result<()> {
         self.reserve.provide(self.worker_bytes() + MARKER_BYTES)?;
         // fjall tries only the level that is fullest for its size of tables. It does nothing if each merge of that level
         // exceeds 50 tables. A larger size allows larger merges, and at last makes the new tables the fullest level.
@@ -249,7 +245,7 @@ impl Store {
     /// # Errors
     /// [`EngineError::Corrupt`] if a table is damaged. After any other error, commits are refused until the database is
     /// opened again.
-    pub fn merge_once(&self, _: &MergeLock<'_>, keyspace: &Keyspace, strategy: Leveled) -> Result<bool, EngineError> {
+    pub fn merge_once(&self, _: &MergeLock<'_>, keyspace: &Keyspace, strategy: Leveled) -> Result<bool> {
         self.check()?;
         let version = keyspace.tree.current_version().id();
         match self
@@ -272,7 +268,7 @@ impl Store {
     ///
     /// # Errors
     /// The merge has panicked. Commits are refused until the database is opened again.
-    pub fn guard_merge<T>(&self, merge: impl FnOnce() -> T) -> Result<T, EngineError> {
+    pub fn guard_merge<T>(&self, merge: impl FnOnce() -> T) -> Result<T> {
         catch_unwind(AssertUnwindSafe(merge)).map_err(|_| self.fail_merge(&"the merge has panicked"))
     }
 
@@ -282,7 +278,7 @@ impl Store {
         EngineError::Full
     }
 
-    fn check_merges(&self) -> Result<(), EngineError> {
+    fn check_merges(&self) -> Result<()> {
         if self.has_failed_merge.load(Ordering::Relaxed) { Err(EngineError::Full) } else { Ok(()) }
     }
 
@@ -294,7 +290,7 @@ impl Store {
 
     /// Returns the space of the disk. The needed bytes include those of the collector, and the same amount for
     /// each other database on the disk.
-    pub fn usage(&self) -> Result<Usage, EngineError> {
+    pub fn usage(&self) -> Result<Usage> {
         let disk = self.reserve.usage()?;
         let needed_bytes = self.needed_bytes(disk.reserve_bytes());
         let mut usage = Usage { needed_bytes: needed_bytes * self.disk.databases(), ..disk };
@@ -345,7 +341,7 @@ impl Store {
     }
 
     /// Returns the free bytes that a merge may use, although the other databases on the disk begin one too.
-    pub fn share_of_free_bytes(&self) -> Result<u64, EngineError> {
+    pub fn share_of_free_bytes(&self) -> Result<u64> {
         Ok(self.reserve.usage()?.free_bytes() / self.disk.databases())
     }
 
