@@ -11,7 +11,6 @@ mod members;
 mod metrics;
 mod raft_state;
 mod request;
-mod spare_map;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +30,7 @@ pub(crate) use self::apply::decode_entry;
 use self::leader::Leader;
 use crate::Config;
 use crate::addresses::Addresses;
-use crate::feed::{Difference, MapFeed};
+use crate::feed::MapFeed;
 use crate::input::{Input, Reply, Status};
 use crate::peers::Peers;
 use crate::reads::{Reads, Waiter};
@@ -88,10 +87,6 @@ pub(crate) struct Node {
     pub(crate) published: watch::Sender<Arc<ClusterMap>>,
     /// The maps for the streams of daemons and clients.
     pub(crate) feed: Arc<MapFeed>,
-    /// The changes of the map since its last publication.
-    unpublished: Difference,
-    /// The map that the next command changes, if that saves a copy.
-    spare_map: spare_map::SpareMap,
     /// The sender that gives each change of the leadership to the services.
     pub(crate) leadership: watch::Sender<Leadership>,
     /// The sender that gives the cluster id to the services and peers.
@@ -169,8 +164,6 @@ impl Node {
             addresses: Addresses::new(config.peers.clone()),
             published: watch::Sender::new(Arc::clone(&map)),
             feed: Arc::new(MapFeed::new(Arc::clone(&map))),
-            unpublished: Difference::default(),
-            spare_map: spare_map::SpareMap::default(),
             leadership: watch::Sender::default(),
             cluster,
             raw,

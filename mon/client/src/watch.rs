@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, MapVersion};
 use pando_proto::{Epoch, Errno, Error, Reason, mon};
 use pando_rpc::{Backoff, Shutdown};
 use tokio::sync::watch;
@@ -119,13 +119,17 @@ async fn follow(
     let mut refusing = BTreeSet::new();
     let mut failed_handshakes = BTreeSet::new();
     let reduced_for = sender.borrow().reduced_for.map_or(0, |client| client.0);
+    // After a failure, the next stream begins with a whole map, in case a difference was the cause.
+    let mut has_failed = false;
     loop {
         let (address, channel) = client.targets().current();
-        let before = sender.borrow().epoch;
+        let MapVersion { era, epoch: before } = sender.borrow().version();
         let min_epoch = *needs.borrow_and_update();
         let is_missing = |needed: &Epoch| *needed > min_epoch.max(sender.borrow().epoch);
         let request = mon::WatchMapRequest {
             have_epoch: before.0,
+            have_era: if std::mem::take(&mut has_failed) { 0 } else { era },
+            accepts_differences: true,
             accepts_session_changes: true,
             reduced_for,
             min_epoch: min_epoch.0,
@@ -142,6 +146,7 @@ async fn follow(
             refusing.clear();
             failed_handshakes.clear();
         }
+        has_failed = ended.is_err();
         match ended.map_err(|status| Error::of_handshake(&status).unwrap_or_else(|| Error::from_tonic(&status))) {
             // One mon may have an old map, or a wrong clock.
             Err(error) if error.is_credential_refused() => {
@@ -199,18 +204,9 @@ async fn one_stream(
     let mut stream = opening.await?.into_inner();
     while let Some(response) = stream.next().await {
         let current = Arc::clone(&sender.borrow());
-        install(client, sender, next_map(&current, &response?)?)?;
+        install(client, sender, current.after_response(&response?).map_err(Error::from)?)?;
     }
     Ok(())
-}
-
-fn next_map(current: &ClusterMap, response: &mon::WatchMapResponse) -> Result<ClusterMap, Error> {
-    let Some(changes) = &response.session_changes else {
-        return Ok(ClusterMap::from_proto_field(response.map.as_ref())?);
-    };
-    let mut map = current.clone();
-    map.apply_session_changes(changes)?;
-    Ok(map)
 }
 
 fn install(client: &MonClient, sender: &watch::Sender<Arc<ClusterMap>>, map: ClusterMap) -> Result<(), Error> {

@@ -27,14 +27,20 @@ impl ClusterMap {
         }
     }
 
+    /// Returns the map for the role `client`, before [`hide_details`]: the part that all clients need, and all sessions.
+    pub fn client_part(&self) -> Self {
+        let shared = self.shared_part();
+        // By this mark, a daemon that still runs without a credential sees that the map is not whole.
+        let access = Arc::new(AccessList { is_secured: true, ..AccessList::clone(&shared.access) });
+        let sessions = self.sessions.clone();
+        Self { epoch: self.epoch, next_client_id: self.next_client_id, sessions, access, ..shared }
+    }
+
     /// Returns the map for the role `client`: the part that all clients need, and the ids of all sessions.
     pub fn to_client_proto(&self) -> mon::ClusterMap {
-        let mut sessions: Vec<_> = self.sessions.iter().map(|(id, session)| session.to_proto(*id)).collect();
-        hide_details(&mut sessions);
-        let shared = self.shared_part().to_proto();
-        // By this mark, a daemon that still runs without a credential sees that the map is not whole.
-        let access = Some(mon::AccessList { is_secured: true, ..shared.access.clone().unwrap_or_default() });
-        mon::ClusterMap { epoch: self.epoch.0, next_client_id: self.next_client_id, sessions, access, ..shared }
+        let mut map = self.client_part().to_proto();
+        hide_details(&mut map.sessions);
+        map
     }
 }
 

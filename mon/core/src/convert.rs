@@ -18,6 +18,7 @@ use crate::map::{
     Transaction, TransactionId,
 };
 use crate::snapshots::Snapshots;
+use crate::table::Table;
 use crate::token_expiry::TokenExpiry;
 
 /// Reason why a received map is invalid.
@@ -90,17 +91,18 @@ fn ino(value: u64) -> Result<Ino, MapError> {
     ino.is_valid().then_some(ino).ok_or(MapError::OutOfRange { what: "ino", value })
 }
 
-fn insert<K: Ord + std::fmt::Debug, V>(
-    into: &mut BTreeMap<K, V>,
+fn insert<K: Ord + Copy + std::fmt::Debug, V: Clone>(
+    into: &mut Table<K, V>,
     what: &'static str,
     key: K,
     value: V,
 ) -> Result<(), MapError> {
-    let id = format!("{key:?}");
-    match into.insert(key, value) {
-        None => Ok(()),
-        Some(_) => Err(MapError::Duplicate { what, id }),
-    }
+    once(what, &key, into.insert(key, value))
+}
+
+/// Refuses an entry that has replaced another one.
+fn once<V>(what: &'static str, key: &impl std::fmt::Debug, replaced: Option<V>) -> Result<(), MapError> {
+    replaced.map_or(Ok(()), |_| Err(MapError::Duplicate { what, id: format!("{key:?}") }))
 }
 
 impl ClusterMap {
@@ -151,6 +153,18 @@ impl ClusterMap {
     /// # Errors
     /// The map is invalid: see [`MapError`].
     pub fn from_proto(proto: &mon::ClusterMap) -> Result<Self, MapError> {
+        let map = Self::from_partial_proto(proto)?;
+        map.check_placement()?;
+        let parents = map.subtrees.values().filter_map(|subtree| subtree.parent);
+        map.check_parents(parents)?;
+        if !map.subtrees_are_a_forest() {
+            return Err(MapError::Cycle);
+        }
+        Ok(map)
+    }
+
+    /// Converts a map whose entries may refer to others that it does not list.
+    pub(crate) fn from_partial_proto(proto: &mon::ClusterMap) -> Result<Self, MapError> {
         let mut map = Self {
             cluster_id: id16("cluster id", &proto.cluster_id)?,
             epoch: Epoch(proto.epoch),
@@ -185,12 +199,11 @@ impl ClusterMap {
             insert(&mut map.transactions, "transaction", id, known)?;
         }
         for setting in &proto.settings {
-            insert(&mut map.settings, "setting", setting.name.clone(), setting.value.clone())?;
+            once("setting", &setting.name, map.settings.insert(setting.name.clone(), setting.value.clone()))?;
         }
         for mon in &proto.mons {
-            insert(&mut map.mons, "mon", mon.id, Mon::from_proto(mon))?;
+            once("mon", &mon.id, map.mons.insert(mon.id, Mon::from_proto(mon)))?;
         }
-        map.check_references()?;
         Ok(map)
     }
 
@@ -204,7 +217,7 @@ impl ClusterMap {
             insert(&mut self.osds, "OSD", OsdId(osd.id), Osd::from_proto(osd)?)?;
         }
         for pool in &proto.pools {
-            insert(&mut self.pools, "pool", PoolId(pool.id), Pool::from_proto(pool)?)?;
+            once("pool", &PoolId(pool.id), self.pools.insert(PoolId(pool.id), Pool::from_proto(pool)?))?;
         }
         for pg in &proto.pgs {
             let id = PgId { pool: PoolId(pg.pool), index: pg.index };
@@ -229,7 +242,28 @@ impl ClusterMap {
         Ok(())
     }
 
-    fn check_references(&self) -> Result<(), MapError> {
+    /// Makes those checks of [`from_proto`](Self::from_proto) that the changes since a valid map call for.
+    pub(crate) fn check_references_since(&self, older: &Self) -> Result<(), MapError> {
+        let has_same_groups = self.pools == older.pools && self.pgs == older.pgs;
+        if !has_same_groups || self.osds != older.osds || self.shard_bindings != older.shard_bindings {
+            self.check_placement()?;
+        }
+        if self.subtrees.removed_since(&older.subtrees).next().is_some() {
+            self.check_parents(self.subtrees.values().filter_map(|subtree| subtree.parent))?;
+        }
+        let changed = || self.subtrees.changed_since(&older.subtrees);
+        self.check_parents(changed().filter_map(|(_, subtree)| subtree.parent))?;
+        // A new cycle has a changed subtree in it.
+        let is_rooted = |id: &SubtreeId| self.with_ancestors(*id).any(|above| self.subtrees[&above].parent.is_none());
+        if changed().all(|(id, _)| is_rooted(id)) { Ok(()) } else { Err(MapError::Cycle) }
+    }
+
+    fn check_parents(&self, mut parents: impl Iterator<Item = SubtreeId>) -> Result<(), MapError> {
+        let missing = parents.find(|parent| !self.subtrees.contains_key(parent));
+        missing.map_or(Ok(()), |parent| Err(MapError::Dangling { what: "subtree", id: parent.to_string() }))
+    }
+
+    fn check_placement(&self) -> Result<(), MapError> {
         for (id, pg) in &self.pgs {
             let pool = self.pools.get(&id.pool);
             if pool.is_none_or(|pool| id.index >= pool.pg_count) {
@@ -243,13 +277,6 @@ impl ClusterMap {
         let pgs = self.pools.get(&METADATA_POOL).map_or(0, |pool| pool.pg_count);
         if let Some(index) = self.shard_bindings.values().find(|index| **index >= pgs) {
             return Err(MapError::Dangling { what: "metadata PG", id: index.to_string() });
-        }
-        let parents = self.subtrees.values().filter_map(|subtree| subtree.parent);
-        if let Some(parent) = parents.into_iter().find(|parent| !self.subtrees.contains_key(parent)) {
-            return Err(MapError::Dangling { what: "subtree", id: parent.to_string() });
-        }
-        if !self.subtrees_are_a_forest() {
-            return Err(MapError::Cycle);
         }
         Ok(())
     }

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `map` | the map, with questions of its readers |
 //! | `convert` | conversion between the map and its protobuf form |
+//! | `table`, `difference` | the collections of the map, which its copies share; the changes from one map to another |
 //! | `command`, `command/` | commands, their results, and the encoding of both |
 //! | `apply/` | the effect of each command |
 //! | `balancer/` | decisions to move, split and merge subtrees |
@@ -35,6 +36,7 @@ pub mod balancer;
 mod command;
 mod convert;
 mod data_pools;
+mod difference;
 pub mod expiry;
 mod features;
 mod fixed;
@@ -62,6 +64,7 @@ pub mod snapshots;
 mod standing;
 mod store;
 pub mod subtree_limit;
+mod table;
 mod teams;
 mod times;
 mod token_expiry;
@@ -79,6 +82,7 @@ pub use command::{
 };
 pub use convert::MapError;
 pub use data_pools::{MAX_PGS, data_pg_count};
+pub use difference::Difference;
 pub use features::{FEATURE_LEVEL, Feature, OLDEST_LEVEL};
 pub use history::{History, MapVersion};
 pub use holds::PoolKind;
@@ -92,6 +96,7 @@ pub use schedules::ScheduleFailure;
 pub use scrub::{MAX_LISTED_DAMAGE, add_scrub_report, scrub_rate, scrub_time};
 pub use standing::Standing;
 pub use store::Store;
+pub use table::Table;
 pub use teams::MovedDirectory;
 pub use teams::shortage::snapshot_shortage;
 pub use times::{MAX_STEP_NANOS, Times};

@@ -1,6 +1,5 @@
 //! The placement groups that have lost data, until a clean check of the tree (R113).
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use pando_proto::{Epoch, Ino, PgId, PoolId, SparseObjects};
@@ -17,7 +16,7 @@ pub(crate) struct LossSummary {
 }
 
 impl LossSummary {
-    pub(crate) fn of(groups: &BTreeMap<PgId, Pg>) -> Self {
+    pub(crate) fn of(groups: &crate::Table<PgId, Pg>) -> Self {
         Self {
             unchecked: groups.iter().filter(|(_, pg)| pg.forgiven > pg.checked).map(|(id, _)| *id).collect(),
             last_loss: groups.values().map(Pg::last_loss).max().unwrap_or(0),

@@ -11,6 +11,7 @@ use pando_proto::{ClientId, Epoch, Ino, OsdId, PoolId, Rank, ShardId, SubtreeId}
 
 use crate::history::History;
 use crate::pgs::Pgs;
+use crate::table::Table;
 use crate::token_expiry::TokenExpiry;
 
 /// The replicated record of all members of the cluster, of the owners of subtrees, and of the settings. Only a
@@ -22,17 +23,17 @@ pub struct ClusterMap {
     /// Each change of the map raises the epoch by one.
     pub epoch: Epoch,
     /// All OSDs that have registered and were not removed.
-    pub osds: BTreeMap<OsdId, Osd>,
+    pub osds: Table<OsdId, Osd>,
     /// The pools: `metadata` (1), `data` (2), and `bucket` (3) after a migration of the data.
     pub pools: BTreeMap<PoolId, Pool>,
     /// The placement groups of all pools.
     pub pgs: Pgs,
     /// All ranks that have registered and were not removed.
-    pub ranks: BTreeMap<Rank, RankInfo>,
+    pub ranks: Table<Rank, RankInfo>,
     /// All subtrees. Their parents form one tree.
-    pub subtrees: BTreeMap<SubtreeId, Subtree>,
+    pub subtrees: Table<SubtreeId, Subtree>,
     /// Sessions that have not ended. Servers refuse the requests of all others (R9).
-    pub sessions: BTreeMap<ClientId, Session>,
+    pub sessions: Table<ClientId, Session>,
     /// The next new session gets this client id; ids are never reused (R9).
     pub next_client_id: u64,
     /// The next new subtree gets this id; ids are never reused (R11).
@@ -44,9 +45,9 @@ pub struct ClusterMap {
     /// All mons. They are the members of the Raft group.
     pub mons: BTreeMap<u64, Mon>,
     /// Next free inode number of each shard from which numbers were allocated (R20).
-    pub ino_cursors: BTreeMap<ShardId, u64>,
+    pub ino_cursors: Table<ShardId, u64>,
     /// Shards that are stored by another placement group than number `shard % pg_count` of the metadata pool (R1).
-    pub shard_bindings: BTreeMap<ShardId, u32>,
+    pub shard_bindings: Table<ShardId, u32>,
     /// The number of placement groups that the metadata pool had before it grew; 0 if it has not grown (R1).
     pub first_metadata_pgs: u32,
     /// Splits and merges that are younger than the oldest session of a client (R10).
@@ -59,7 +60,7 @@ pub struct ClusterMap {
     /// is not mistaken for a new one (R13).
     pub rank_incarnation_floor: u64,
     /// Decided transactions that not all participants have applied yet (R18).
-    pub transactions: BTreeMap<TransactionId, Transaction>,
+    pub transactions: Table<TransactionId, Transaction>,
     /// Set for a while after `lease_millis` was lowered, because daemons may still hold longer leases (R13).
     pub longer_lease: Option<PreviousLeaseLength>,
     /// The external stores, and the pools that use them.

@@ -1,6 +1,5 @@
 //! [`Pgs`]: the table of the placement groups, with a summary of their losses.
 
-use std::collections::{BTreeMap, btree_map};
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
@@ -9,12 +8,13 @@ use pando_proto::PgId;
 
 use crate::losses::LossSummary;
 use crate::map::Pg;
+use crate::table::{self, Table};
 
 /// The placement groups by their ids. Reads and writes of files ask for losses, so the table searches them only once
 /// after each change.
 #[derive(Clone, Default, Eq)]
 pub struct Pgs {
-    groups: BTreeMap<PgId, Pg>,
+    groups: Table<PgId, Pg>,
     /// Each mutable access to the groups clears this.
     losses: OnceLock<LossSummary>,
 }
@@ -26,7 +26,7 @@ impl Pgs {
 }
 
 impl Deref for Pgs {
-    type Target = BTreeMap<PgId, Pg>;
+    type Target = Table<PgId, Pg>;
 
     fn deref(&self) -> &Self::Target {
         &self.groups
@@ -48,7 +48,7 @@ impl<const N: usize> From<[(PgId, Pg); N]> for Pgs {
 
 impl<'a> IntoIterator for &'a Pgs {
     type Item = (&'a PgId, &'a Pg);
-    type IntoIter = btree_map::Iter<'a, PgId, Pg>;
+    type IntoIter = table::Iter<'a, PgId, Pg>;
 
     fn into_iter(self) -> Self::IntoIter {
         self.groups.iter()

@@ -9,6 +9,7 @@ use pando_proto::{Epoch, Error, Reason, mon};
 use prost::Message as _;
 
 use crate::map::{ClusterMap, Mon};
+use crate::table::Table;
 
 /// The amount by which a recovery raises each counter. The lost mons may have handed out higher numbers than any saved
 /// map shows, but not so many.
@@ -43,7 +44,7 @@ impl SavedMap {
     pub fn update(&mut self, map: &ClusterMap) -> MapRecords {
         let mut records = vec![(EPOCH_KEY, Bytes::copy_from_slice(&map.epoch.0.to_be_bytes()))];
         // The mons make a new key after a recovery, so no store needs the secret.
-        let map = ClusterMap { sessions: BTreeMap::new(), token_key: None, ..map.clone() };
+        let map = ClusterMap { sessions: Table::default(), token_key: None, ..map.clone() };
         let has_decisions = self.0.as_ref().is_none_or(|saved| has_decisions(&map, saved));
         if has_decisions {
             records.push((MAP_KEY, map.to_proto().encode_to_vec().into()));
@@ -105,7 +106,7 @@ impl ClusterMap {
     /// configurations, which fence all processes of before. From there on, the recovery is a restart of all daemons.
     pub fn recovered(&self, era: u64, mon_id: u64, mon: Mon) -> Self {
         // Eras need level 1. A higher level is the leader's decision, because OSDs may be older than this program (R56).
-        let mut map = Self { sessions: BTreeMap::new(), feature_level: self.feature_level.max(1), ..self.clone() };
+        let mut map = Self { sessions: Table::default(), feature_level: self.feature_level.max(1), ..self.clone() };
         map.begin_era(era);
         map.epoch = Epoch(map.epoch.0 + JUMP);
         map.history.recovered_at = map.epoch;

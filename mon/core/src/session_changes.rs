@@ -1,51 +1,30 @@
-//! Differences between maps that differ only in their sessions (R70).
-
-use std::collections::BTreeSet;
+//! Differences between maps that differ only in their sessions, which are all that release 0.6 knows (R70).
 
 use pando_proto::mon::SessionChanges;
 use pando_proto::{ClientId, Epoch};
 
-use crate::command::{Command, CommandValue};
 use crate::convert::MapError;
 use crate::map::{ClusterMap, Session};
 
-impl Command {
-    /// Returns the sessions that the command has changed with this result, if it is a command for sessions. Such a
-    /// command changes nothing else, except that the end of a session may shorten the lineage.
-    pub fn changed_sessions(&self, value: CommandValue) -> Option<Vec<ClientId>> {
-        match (self, value) {
-            (Self::RegisterClient(_), CommandValue::Client(client)) => Some(vec![client]),
-            (Self::EndSession(end), _) => Some(vec![ClientId(end.client_id)]),
-            (Self::EndSessions(end), _) => Some(end.client_ids.iter().copied().map(ClientId).collect()),
-            (Self::FenceSession(fence), _) => Some(vec![ClientId(fence.client_id)]),
-            _ => None,
-        }
-    }
-}
-
 impl ClusterMap {
-    /// Returns the difference to the map of the epoch `since`. Only these sessions may have changed since then.
-    pub fn session_changes(&self, since: Epoch, clients: &BTreeSet<ClientId>) -> SessionChanges {
-        let mut changes = SessionChanges {
-            since_epoch: since.0,
+    /// Returns the difference to an older map, unless more than the sessions has changed.
+    pub fn session_changes(&self, older: &Self) -> Option<SessionChanges> {
+        let sessions = self.sessions.clone();
+        let expected = Self { epoch: self.epoch, next_client_id: self.next_client_id, sessions, ..older.clone() };
+        (*self == expected).then(|| SessionChanges {
+            since_epoch: older.epoch.0,
             epoch: self.epoch.0,
             next_client_id: self.next_client_id,
-            ..SessionChanges::default()
-        };
-        for client in clients {
-            match self.sessions.get(client) {
-                Some(session) => changes.changed.push(session.to_proto(*client)),
-                None => changes.ended.push(client.0),
-            }
-        }
-        changes
+            changed: self.sessions.changed_since(&older.sessions).map(|(id, session)| session.to_proto(*id)).collect(),
+            ended: self.sessions.removed_since(&older.sessions).map(|(id, _)| id.0).collect(),
+        })
     }
 
     /// Turns this map into the newer one of a difference.
     ///
     /// # Errors
     /// The difference begins at another epoch, or has an invalid session. The map must not be used then.
-    pub fn apply_session_changes(&mut self, changes: &SessionChanges) -> Result<(), MapError> {
+    pub(crate) fn apply_session_changes(&mut self, changes: &SessionChanges) -> Result<(), MapError> {
         if changes.since_epoch != self.epoch.0 {
             return Err(MapError::OutOfRange { what: "first epoch of session changes", value: changes.since_epoch });
         }

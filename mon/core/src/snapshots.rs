@@ -10,7 +10,7 @@ use pando_proto::snapshots::number_in;
 use pando_proto::{ClientId, Errno, Error, SubtreeId};
 
 pub use self::table::{SnapshotList, SnapshotTable};
-use crate::ClusterMap;
+use crate::{ClusterMap, Table};
 
 /// The largest number of open snapshots of one directory, and of all snapshots in the map.
 pub const MAX_PER_DIRECTORY: usize = 256;
@@ -40,11 +40,11 @@ pub struct Snapshots {
     /// All snapshots that are not forgotten.
     pub by_number: SnapshotTable,
     /// The covers of the subtrees that have any.
-    pub covers: BTreeMap<SubtreeId, Covers>,
+    pub covers: Table<SubtreeId, Covers>,
     /// The schedules.
-    pub schedules: BTreeMap<SubtreeId, SnapshotSchedule>,
+    pub schedules: Table<SubtreeId, SnapshotSchedule>,
     /// The states of the schedules. A schedule of release 0.4 has none until its next snapshot (R117).
-    pub schedule_states: BTreeMap<SubtreeId, ScheduleState>,
+    pub schedule_states: Table<SubtreeId, ScheduleState>,
     /// The snapshots that an administrator has locked one by one (R118).
     pub locked: BTreeSet<u32>,
     /// The indexes that are not complete, the oldest request first (R126).
@@ -83,7 +83,7 @@ impl Snapshots {
     }
 
     pub(crate) fn from_proto(proto: &mon::Snapshots) -> Self {
-        let mut covers = BTreeMap::<SubtreeId, Covers>::new();
+        let mut covers = Table::<SubtreeId, Covers>::default();
         for cover in &proto.covers {
             covers.entry(SubtreeId(cover.subtree)).or_default().insert(SubtreeId(cover.top), cover.number);
         }

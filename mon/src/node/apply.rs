@@ -11,7 +11,6 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType, Message, MessageType};
 
 use super::leader::Leader;
 use super::{Leadership, Node, Pending};
-use crate::feed::Difference;
 use crate::storage::Position;
 
 /// The content of a log entry. The first entry of a term has none.
@@ -57,7 +56,7 @@ impl Node {
             crate::error::check_credential(&self.map, self.peers.net())?;
             self.bind_directory()?;
             self.published.send_replace(Arc::clone(&self.map));
-            self.feed.publish(Arc::clone(&self.map), std::mem::take(&mut self.unpublished));
+            self.feed.publish(Arc::clone(&self.map));
         }
         self.answer_reads();
         if self.raw.store().entries_since_snapshot() >= self.compact_every {
@@ -80,8 +79,6 @@ impl Node {
             self.metrics.sync_times.observe(self.clock.boottime().saturating_sub(began).as_secs_f64());
             if let Some(map) = installed {
                 self.map = map;
-                self.unpublished = Difference::Unknown;
-                self.spare_map.discard();
                 (self.applied, _) = self.raw.store().applied();
                 self.observe_lease_length();
             }
@@ -134,24 +131,7 @@ impl Node {
     }
 
     pub(super) fn apply_command(&mut self, command: &Command) -> Result<CommandResult, CommandError> {
-        let epoch_before = self.map.epoch;
-        let lineage_before = self.map.lineage.len();
-        let sessions_before = self.map.sessions.len();
-        let result = self.spare_map.make_mut(&mut self.map).apply(command);
-        if let Some(result) = result.as_ref().ok().filter(|result| result.epoch != epoch_before) {
-            let clients = command.changed_sessions(result.value);
-            if clients.is_none() && self.map.sessions.len() != sessions_before {
-                // The command has ended sessions that it does not name, and their clients must learn of it.
-                self.unpublished = Difference::Unknown;
-            }
-            let changes_more = clients.is_none() || self.map.lineage.len() != lineage_before;
-            let clients = clients.unwrap_or_default();
-            self.spare_map.note_sessions(&clients);
-            if changes_more {
-                self.spare_map.discard();
-            }
-            self.unpublished.add(clients, changes_more);
-        }
+        let result = Arc::make_mut(&mut self.map).apply(command);
         if cfg!(debug_assertions)
             && result.is_ok()
             && let Err(violation) = invariants::check(&self.map)

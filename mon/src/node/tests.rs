@@ -76,7 +76,6 @@ async fn a_command_that_would_break_an_invariant_is_refused() {
     node.pending.insert(1, Pending { reply: None, frozen: None });
     assert!(node.check_result(&change).unwrap_err().name.contains("lease"));
     node.map = Arc::new(broken);
-    node.spare_map.discard();
     node.check_result(&change).expect("a damaged map can still be repaired");
 }
 

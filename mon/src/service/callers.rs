@@ -1,13 +1,12 @@
-//! Checks that a caller acts in its own name, and the maps that it may see (R73).
+//! Checks that a caller acts in its own name (R73).
 
-use pando_cluster_map::{ClusterMap, hide_details};
+use pando_cluster_map::ClusterMap;
 use pando_mon_client::Daemon;
 use pando_proto::access::{Principal, Role};
-use pando_proto::{ClientId, Error, mon};
+use pando_proto::{ClientId, Error};
 use tonic::Request;
 
 use crate::mon::Mon;
-use crate::recipient::Recipient;
 
 /// Refuses a request in the name of a daemon that is not its sender. One credential may serve several OSDs.
 pub(super) fn check_daemon<T>(request: &Request<T>, daemon: Daemon) -> Result<(), Error> {
@@ -31,19 +30,4 @@ pub(super) async fn check_sessions(mon: &Mon, caller: Option<&Principal>, sessio
         return Err(Error::not_permitted(format!("the request names no session of {}", caller.name)));
     }
     sessions.iter().try_for_each(|session| map.check_owner(ClientId(*session), Some(caller)))
-}
-
-/// Returns the map for a caller, reduced for a session if the caller has asked for that.
-pub(super) fn map_for(map: &ClusterMap, recipient: &Recipient, reduced_for: Option<ClientId>) -> mon::ClusterMap {
-    match reduced_for {
-        Some(client) => {
-            let mut reduced = map.to_reduced_proto(client);
-            if recipient.is_client {
-                hide_details(&mut reduced.sessions);
-            }
-            reduced
-        }
-        None if recipient.is_client => map.to_client_proto(),
-        None => mon::ClusterMap { token_key: recipient.token_key(map), ..map.to_proto() },
-    }
 }

@@ -169,7 +169,7 @@ impl ClusterService for Cluster {
         let limits = map.limits_of(&identity);
         let squash = limits.as_ref().map(|user| user.squash.to_proto());
         let is_read_only = limits.is_some_and(|user| user.rights.values().all(|right| *right < Right::Write));
-        let map = callers::map_for(&map, &recipient, request.wants_reduced_map.then_some(client));
+        let map = recipient.map_for(&map, request.wants_reduced_map.then_some(client));
         Ok(Response::new(mon::RegisterClientResponse { client_id: client.0, map: Some(map), squash, is_read_only }))
     }
 
@@ -295,8 +295,7 @@ impl ClusterService for Cluster {
         if map.epoch < min {
             map = self.0.map_at(min).await?;
         }
-        let map =
-            callers::map_for(&map, &recipient, (request.reduced_for != 0).then_some(ClientId(request.reduced_for)));
+        let map = recipient.map_for(&map, (request.reduced_for != 0).then_some(ClientId(request.reduced_for)));
         Ok(Response::new(mon::GetMapResponse { map: Some(map) }))
     }
 

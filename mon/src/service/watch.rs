@@ -4,13 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::Stream;
+use pando_cluster_map::MapVersion;
 use pando_proto::mon::WatchMapRequest;
 use pando_proto::{ClientId, Epoch, Error, Reason};
 use pando_rpc::Shutdown;
 use tokio::sync::watch;
 use tonic::Status;
 
-use crate::feed::{EncodedResponse, Publication, ReducedSubscription};
+use crate::feed::{EncodedResponse, Follower, Publication, ReducedSubscription};
 use crate::mon::Mon;
 use crate::node::Leadership;
 use crate::recipient::Recipient;
@@ -25,11 +26,8 @@ struct Watcher {
     reduced: Option<ReducedSubscription>,
     /// The receiver of reduced maps gets each one up to this epoch.
     min_epoch: Epoch,
-    accepts_session_changes: bool,
-    recipient: Recipient,
-    /// Epoch of the receiver's map.
-    have: Epoch,
-    /// The receiver's map is from this stream. Any other one may belong to another history (R57).
+    follower: Follower,
+    /// The receiver's map is from this stream.
     has_sent: bool,
 }
 
@@ -39,13 +37,20 @@ pub(super) fn maps(
     request: WatchMapRequest,
     recipient: Recipient,
 ) -> impl Stream<Item = Result<EncodedResponse, Status>> + Send + use<> {
+    let reduced_for = (request.reduced_for != 0).then_some(ClientId(request.reduced_for));
+    let have = MapVersion { era: request.have_era, epoch: Epoch(request.have_epoch) };
     let watcher = Watcher {
         newest: mon.feed.subscribe(),
-        reduced: (request.reduced_for != 0).then(|| mon.feed.subscribe_reduced(ClientId(request.reduced_for))),
+        reduced: reduced_for.map(|client| mon.feed.subscribe_reduced(client)),
         min_epoch: Epoch(request.min_epoch),
-        accepts_session_changes: request.accepts_session_changes,
-        recipient,
-        have: Epoch(request.have_epoch),
+        follower: Follower {
+            recipient,
+            reduced_for,
+            accepts_differences: request.accepts_differences,
+            accepts_session_changes: request.accepts_session_changes,
+            have: have.epoch,
+            common_part: reduced_for.and_then(|_| mon.feed.shared_part_of(have)),
+        },
         has_sent: false,
     };
     let first = Some((watcher, mon.leadership.clone(), mon.shutdown.clone()));
@@ -67,23 +72,15 @@ pub(super) fn maps(
 impl Watcher {
     /// Waits for the next map that the receiver needs. Returns `None` if the node has ended.
     async fn next(&mut self) -> Option<EncodedResponse> {
-        let have = self.have;
+        let have = self.follower.have;
         let is_newer = |newest: &Arc<Publication>| newest.map().exists() && newest.map().epoch > have;
         if let Some(reduced) = self.reduced.as_mut().filter(|_| self.has_sent && have >= self.min_epoch) {
             // The signal may concern the map that was sent last.
             while reduced.changed.changed().await.is_ok() && !is_newer(&self.newest.borrow()) {}
         }
         let newest = Arc::clone(&*self.newest.wait_for(is_newer).await.ok()?);
-        let response = match &self.reduced {
-            Some(reduced) => newest.reduced(reduced.client, have, self.recipient.is_client),
-            None if self.has_sent && self.accepts_session_changes => newest
-                .session_changes(have, self.recipient.is_client)
-                .unwrap_or_else(|| newest.whole(have, &self.recipient)),
-            None => newest.whole(have, &self.recipient),
-        };
-        self.have = newest.map().epoch;
         self.has_sent = true;
-        Some(response)
+        Some(newest.response_for(&mut self.follower))
     }
 }
 

@@ -32,7 +32,7 @@ fn osd(other: &str) -> Arc<Osd> {
     let address = |address: &str| MapOsd { address: address.to_owned(), up: true, ..MapOsd::default() };
     let map = Arc::new(ClusterMap {
         epoch: Epoch(1),
-        osds: BTreeMap::from([(ME, address("127.0.0.1:1")), (OTHER, address(other))]),
+        osds: [(ME, address("127.0.0.1:1")), (OTHER, address(other))].into(),
         pools: BTreeMap::from([(PG.pool, Pool { size: 2, min_size: 2, pg_count: 1, ..Pool::default() })]),
         pgs: [(PG, MapPg { config: 1, members: vec![OTHER, ME], ..MapPg::default() })].into(),
         ..ClusterMap::default()

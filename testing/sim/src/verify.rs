@@ -112,7 +112,7 @@ fn check_records(shared: &SharedState, map: &ClusterMap) -> Result<(), String> {
 
 /// Checks that no move and no transaction is under way (R12, R18).
 fn check_nothing_under_way(map: &ClusterMap) -> Result<(), String> {
-    if let Some((id, known)) = map.transactions.first_key_value() {
+    if let Some((id, known)) = map.transactions.iter().next() {
         return Err(format!("R18: {id:?} is still known: {known:?}"));
     }
     if let Some((id, pg)) =

@@ -30,11 +30,12 @@ pub(super) fn register(map: &mut ClusterMap, command: &RegisterClient) -> Applie
     let mut neighbours = 0;
     let mut of_identity = 0;
     // A repeated call usually concerns one of the newest sessions.
-    for (id, session) in map.sessions.iter_mut().rev() {
+    for (id, session) in map.sessions.iter().rev() {
         if session.nonce == command.nonce && session.identity == command.identity {
             let will_open = session.without_handles && !command.without_handles;
-            session.without_handles &= command.without_handles;
-            return Ok((will_open, CommandValue::Client(*id)));
+            let id = *id;
+            map.sessions.entry(id).and_modify(|session| session.without_handles &= command.without_handles);
+            return Ok((will_open, CommandValue::Client(id)));
         }
         neighbours += usize::from(!session.address.is_empty() && session.address == command.address);
         of_identity += u64::from(session.identity == command.identity && !session.is_of_rank());

@@ -1,6 +1,6 @@
 //! Command that changes what OSDs hold (R143).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use pando_proto::mon::Holds;
 use pando_proto::{OsdId, PgId};
@@ -10,6 +10,7 @@ use crate::command::{CommandError, SetOsds};
 use crate::holds::PoolKind;
 use crate::map::{ClusterMap, Osd, PgState};
 use crate::placement;
+use crate::table::Table;
 
 pub(super) fn set(map: &mut ClusterMap, command: &SetOsds) -> Applied {
     let holds = Holds::try_from(command.holds)
@@ -37,7 +38,7 @@ pub(super) fn set(map: &mut ClusterMap, command: &SetOsds) -> Applied {
 }
 
 /// Refuses a change that takes a host or an OSD from a pool which needs it for its replicas.
-fn check_replicas(map: &ClusterMap, after: &BTreeMap<OsdId, Osd>) -> Result<(), CommandError> {
+fn check_replicas(map: &ClusterMap, after: &Table<OsdId, Osd>) -> Result<(), CommandError> {
     for (id, pool) in &map.pools {
         let kind = map.kind_of_pool(*id);
         let counts = count_takers(&map.osds, kind).into_iter().zip(count_takers(after, kind));
@@ -55,7 +56,7 @@ fn check_replicas(map: &ClusterMap, after: &BTreeMap<OsdId, Osd>) -> Result<(), 
 }
 
 /// Counts the hosts and the OSDs of a pool. An OSD that is down may return or not, so both cases are counted.
-fn count_takers(osds: &BTreeMap<OsdId, Osd>, kind: PoolKind) -> [(&'static str, usize); 4] {
+fn count_takers(osds: &Table<OsdId, Osd>, kind: PoolKind) -> [(&'static str, usize); 4] {
     let all: Vec<&Osd> = osds.values().filter(|osd| osd.takes(kind)).collect();
     let running: Vec<&Osd> = all.iter().copied().filter(|osd| osd.up).collect();
     let hosts = |osds: &[&Osd]| osds.iter().map(|osd| &osd.host).collect::<BTreeSet<_>>().len();

@@ -9,7 +9,7 @@ use crate::features::Feature;
 use crate::map::{ClusterMap, Osd, Pg};
 use crate::placement;
 
-fn is_up(osds: &std::collections::BTreeMap<OsdId, Osd>, id: OsdId) -> bool {
+fn is_up(osds: &crate::Table<OsdId, Osd>, id: OsdId) -> bool {
     osds.get(&id).is_some_and(|osd| osd.up)
 }
 

@@ -76,12 +76,18 @@ pub(super) fn update_counting(map: &mut ClusterMap) {
     }
     let mut open = vec![(ROOT_SUBTREE, Epoch(0))];
     while let Some((id, of_parent)) = open.pop() {
-        let Some(subtree) = map.subtrees.get_mut(&id) else { continue };
-        if of_parent == Epoch(0) && !subtree.needs_counting() {
-            subtree.counted_since = Epoch(0);
+        let Some(subtree) = map.subtrees.get(&id) else { continue };
+        let since = if of_parent == Epoch(0) && !subtree.needs_counting() {
+            Epoch(0)
         } else if subtree.counted_since == Epoch(0) || subtree.counted_since < of_parent && !subtree.needs_counting() {
-            subtree.counted_since = now;
+            now
+        } else {
+            subtree.counted_since
+        };
+        // The other entries stay shared with the older map (R70).
+        if since != subtree.counted_since {
+            map.subtrees.entry(id).and_modify(|subtree| subtree.counted_since = since);
         }
-        open.extend(children.remove(&id).into_iter().flatten().map(|child| (child, subtree.counted_since)));
+        open.extend(children.remove(&id).into_iter().flatten().map(|child| (child, since)));
     }
 }

@@ -179,13 +179,13 @@ fn forget(map: &mut ClusterMap, numbers: &[u32]) -> Applied {
     by_number.retain(|number, _| !forgotten.contains(number));
     // A cover names a snapshot that exists, so that no subtree keeps versions for nobody.
     let remaining: BTreeSet<(u64, u32)> = by_number.values().map(|it| (it.subtree, it.number)).collect();
-    covers.retain(|_, covers| {
+    for covers in covers.values_mut() {
         covers.retain(|top, number| {
             *number = remaining.range((top.0, 0)..=(top.0, *number)).next_back().map_or(0, |(_, earlier)| *earlier);
             *number > 0
         });
-        !covers.is_empty()
-    });
+    }
+    covers.retain(|_, covers| !covers.is_empty());
     Ok(CHANGED)
 }
 

@@ -71,7 +71,18 @@ fn step(map: &mut ClusterMap, command: &Command) -> Result<CommandResult, Comman
     if let Err(violation) = invariants::check(map).and_then(|()| invariants::tests::check_step(&before, map)) {
         panic!("{violation}\nafter {command:?}");
     }
+    if map.epoch != before.epoch {
+        check_difference(&before, map);
+    }
     result
+}
+
+/// Checks that the receiver of a difference has the same map as the receiver of the whole one (R70).
+fn check_difference(older: &ClusterMap, newer: &ClusterMap) {
+    let difference = newer.difference_since(older).to_proto();
+    let difference = pando_proto::mon::MapDifference { since_epoch: older.epoch.0, ..difference };
+    let received = |map: &ClusterMap| ClusterMap::from_partial_proto(&map.to_proto()).unwrap();
+    assert_eq!(received(older).with_difference(&difference), Ok(received(newer)));
 }
 
 fn cluster(osds: u8, size: u32) -> ClusterMap {

@@ -2,11 +2,12 @@
 //!
 //! Each subtree of a rank looks at each new map. Without indexes, that would cost the product of subtrees and snapshots.
 
-use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
 
 use pando_proto::mon::Snapshot;
+
+use crate::table::Table;
 
 /// Snapshots, each as its subtree and its number.
 pub type SnapshotList = Arc<[(u64, u32)]>;
@@ -24,7 +25,7 @@ pub(super) struct Indexes {
 /// See the [module](self). The first query makes the indexes, and each change drops them.
 #[derive(Clone, Debug, Default)]
 pub struct SnapshotTable {
-    by_number: BTreeMap<u32, Snapshot>,
+    by_number: Table<u32, Snapshot>,
     indexes: OnceLock<Indexes>,
 }
 
@@ -52,7 +53,7 @@ impl SnapshotTable {
 }
 
 impl Deref for SnapshotTable {
-    type Target = BTreeMap<u32, Snapshot>;
+    type Target = Table<u32, Snapshot>;
 
     fn deref(&self) -> &Self::Target {
         &self.by_number

@@ -60,7 +60,7 @@ fn snapshots_in(map: &mut ClusterMap) -> &mut Snapshots {
 
 fn add_snapshot(map: &mut ClusterMap, number: u32, subtree: SubtreeId) -> &mut Snapshot {
     let snapshot = Snapshot { number, subtree: subtree.0, name: format!("s{number}"), ..Snapshot::default() };
-    snapshots_in(map).by_number.entry(number).or_insert(snapshot)
+    snapshots_in(map).by_number.entry(number).or_insert_with(|| snapshot)
 }
 
 fn inline_file(size: u64) -> Inode {

@@ -245,11 +245,11 @@ fn r143_after_any_history_hosts_come_first_and_then_the_kind_of_disk() {
                 assert!(new.all(|osd| map.osds[&osd].holds != Metadata), "seed {seed}: data go to an SSD");
             }
         }
-        for (id, osd) in map.osds.clone() {
+        for (&id, osd) in &map.osds.clone() {
             step(&mut map, &Command::OsdOut(daemon(id.0, osd.incarnation))).unwrap();
         }
         // A copy from a last member that is down never ends, and further moves to its destination wait for it (R66).
-        for (id, osd) in map.osds.clone() {
+        for (&id, osd) in &map.osds.clone() {
             if !map.pgs_of_osd(id).is_empty() {
                 step(&mut map, &Command::OsdUp(daemon(id.0, osd.incarnation))).unwrap();
             }

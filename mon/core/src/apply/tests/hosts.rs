@@ -75,7 +75,7 @@ fn r80_after_any_history_each_group_is_on_as_many_hosts_as_possible() {
         for _ in 0..dice(60) {
             random_event(&mut map, &mut dice);
         }
-        for (id, osd) in map.osds.clone() {
+        for (&id, osd) in &map.osds.clone() {
             step(&mut map, &Command::OsdOut(daemon(id.0, osd.incarnation))).unwrap();
         }
         finish_all_copies(&mut map);

@@ -126,6 +126,51 @@ proptest! {
 }
 
 #[test]
+fn r70_the_difference_between_any_two_maps_leads_from_one_to_the_other() {
+    for seed in 0..20 {
+        println!("seed {seed}");
+        let mut history = protection::History::new(seed);
+        let mut maps = vec![ClusterMap::default()];
+        for round in 0..200 {
+            history.step();
+            let other = &maps[pando_proto::random::mix(seed << 32 | round) as usize % maps.len()];
+            check_difference(other, &history.map);
+            check_difference(&history.map, other);
+            maps.push(history.map.clone());
+        }
+    }
+}
+
+#[test]
+fn r70_a_difference_that_breaks_the_map_is_refused() {
+    use crate::{MapError, Subtree};
+    use pando_proto::{Ino, SubtreeId};
+
+    let mut map = cluster(1, 1);
+    let below = |parent: Option<u64>| Subtree { root: Ino::ROOT, parent: parent.map(SubtreeId), ..Subtree::default() };
+    map.subtrees = [(1, None), (2, Some(1)), (3, Some(2))].map(|(id, parent)| (SubtreeId(id), below(parent))).into();
+    let receive = |since_epoch: u64, change: &dyn Fn(&mut ClusterMap)| {
+        let mut newer = map.clone();
+        change(&mut newer);
+        let difference = newer.difference_since(&map).to_proto();
+        map.with_difference(&pando_proto::mon::MapDifference { since_epoch, ..difference }).err()
+    };
+    let now = map.epoch.0;
+    let set_parent = |map: &mut ClusterMap, id, parent| drop(map.subtrees.insert(SubtreeId(id), below(Some(parent))));
+    assert_eq!(receive(now, &|map| set_parent(map, 3, 1)), None);
+    assert!(matches!(receive(now - 1, &|_| {}), Some(MapError::OutOfRange { .. })));
+    assert_eq!(receive(now, &|map| set_parent(map, 2, 3)), Some(MapError::Cycle));
+    for dangling in [
+        receive(now, &|map| set_parent(map, 2, 9)),
+        receive(now, &|map| map.subtrees.retain(|id, _| id.0 != 2)),
+        receive(now, &|map| map.osds.clear()),
+        receive(now, &|map| map.pools.clear()),
+    ] {
+        assert!(matches!(dangling, Some(MapError::Dangling { .. })), "{dangling:?}");
+    }
+}
+
+#[test]
 fn snapshots_quotas_and_trashes_agree_with_a_plain_reference() {
     let mut outcomes = BTreeMap::<_, u64>::new();
     for seed in 0..40 {

@@ -173,7 +173,7 @@ fn nothing_is_split_when_there_are_very_many_subtrees() {
     for number in 0..most_automatic_subtrees(&world.map) as u64 {
         world.map.subtrees.insert(SubtreeId(100 + number), Subtree { root: Ino(100_000 + number), ..one.clone() });
     }
-    for (subtrees, most) in [(world.map.subtrees.clone(), 0), (BTreeMap::from([(ROOT_SUBTREE, root)]), 15)] {
+    for (subtrees, most) in [(world.map.subtrees.clone(), 0), ([(ROOT_SUBTREE, root)].into(), 15)] {
         world.map.subtrees = subtrees;
         world.history = History::default();
         let mut splits = 0;

@@ -59,7 +59,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
 async fn overwrite(client: &Client, records: &RecordClient, keys: &[Key], value: &[u8]) {
     // The OSD accepts a batch of each subtree in the map. This one does not use the shard itself.
     let map = client.map();
-    let (stranger, subtree) = map.subtrees.last_key_value().unwrap();
+    let (stranger, subtree) = map.subtrees.iter().next_back().unwrap();
     let shard = keys[0].shard();
     records.raise_fence(shard, *stranger, subtree.epoch).await.unwrap();
     let commit = CommitRequest {
