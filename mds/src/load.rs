@@ -1,7 +1,7 @@
 //! Load of the rank and of its subtrees. The heartbeats report it to the balancer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -144,6 +144,8 @@ pub struct Loads {
     pub(crate) refusals: SpaceRefusals,
     /// The status of the background jobs.
     pub(crate) jobs: JobBoard,
+    /// By the answer to the last heartbeat, the rank is nearly saturated and another one has room (R71).
+    pub(crate) wants_short_logs: AtomicBool,
 }
 
 fn blend(old: f64, new: f64) -> f64 {
@@ -168,6 +170,7 @@ impl Loads {
             trashes: Mutex::default(),
             snapshots: Mutex::default(),
             refusals: SpaceRefusals::default(),
+            wants_short_logs: AtomicBool::new(false),
         }
     }
 

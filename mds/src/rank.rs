@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use pando_mds_core::api::CacheUsage;
 use pando_metadata_pool::{MetadataPool, RankProcess};
 use pando_mon_client::{Daemon, MonClient, RankReport};
 use pando_osd_client::{ObjectClient, RecordClient};
-use pando_proto::mon::{ActivityReport, RegisterRankRequest};
+use pando_proto::mon::{ActivityReport, HeartbeatResponse, RegisterRankRequest, SplitRequest};
 use pando_proto::{ClientId, Error, Rank, Reason};
 use pando_rpc::{Clock, Env, HttpPort, Lease, Listener};
 use parking_lot::Mutex;
@@ -135,8 +136,7 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
         Arc::clone(&lease),
         &env,
         Arc::new(reporter(Arc::clone(&loads), sessions.clone(), Arc::clone(&env.clock), http_address)),
-        // The receiver is dropped only when the rank ends.
-        Arc::new(move |splits, merges| drop(hint_sender.send((splits, merges)))),
+        Arc::new(hint_receiver(Arc::clone(&loads), hint_sender)),
     );
     end_former_sessions(&mons, &map, session, rank).await?;
     let watch = mons.watch(map, env.shutdown.clone());
@@ -211,6 +211,20 @@ fn reporter(
         }),
         client_waits: loads.oldest_client_waits(clock.boottime()),
         client_silence: clock.boottime().saturating_sub(sessions.last_message().unwrap_or(started)),
+    }
+}
+
+/// Returns the function that takes the requests of the balancer from the answer to each heartbeat.
+fn hint_receiver(
+    loads: Arc<Loads>,
+    changes: mpsc::UnboundedSender<(Vec<SplitRequest>, Vec<u64>)>,
+) -> impl Fn(HeartbeatResponse) {
+    move |answer| {
+        loads.wants_short_logs.store(answer.wants_short_logs, Ordering::Relaxed);
+        if !(answer.splits.is_empty() && answer.merges.is_empty()) {
+            // The receiver is dropped only when the rank ends.
+            let _ = changes.send((answer.splits, answer.merges));
+        }
     }
 }
 

@@ -28,6 +28,7 @@ pub(crate) use actor::messages::{
     FreezeToken, HolderRequest, KeptAlive, MapChanged, Part, Release, Released, Repair, ResolveDirectory, SplitPoint,
     Stop, Submit, Synchronize, Thaw, ask,
 };
+pub(crate) use actor::scheduler::Scheduler;
 pub(crate) use actor::{Launch, Subtree};
 pub(crate) use borders::transactions::Prepare;
 pub(crate) use files::purges::{Trim, trims};

@@ -88,6 +88,7 @@ pub(crate) async fn run_supervisors(
         maps: deps.map.clone(),
         indexes: Rc::clone(&indexes),
         memory,
+        scheduler: crate::subtree::Scheduler::default(),
         topology: TopologyCache::default(),
         sessions: registry.sessions.clone(),
         loads: Arc::clone(&deps.loads),

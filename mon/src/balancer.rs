@@ -105,6 +105,11 @@ fn interval(map: &ClusterMap) -> Duration {
     Duration::from_millis(map.setting_u64(settings::BALANCER_INTERVAL_MILLIS))
 }
 
+/// Returns the time before which reports are outdated.
+fn oldest_recent_report(now: Duration, map: &ClusterMap) -> Duration {
+    now.saturating_sub((2 * interval(map)).max(lease(map)))
+}
+
 impl Balancer {
     /// Begins a term of this mon as the leader. Everything but the decisions is outdated.
     pub(crate) fn on_elected(&mut self) {
@@ -125,6 +130,13 @@ impl Balancer {
     /// still useful.
     pub(crate) fn take_hints(&mut self, rank: Rank) -> Hints {
         self.hints.remove(&rank).unwrap_or_default()
+    }
+
+    /// Returns true if a rank should ask its clients for short logs (R71).
+    pub(crate) fn wants_short_logs(&self, rank: Rank, now: Duration, map: &ClusterMap) -> bool {
+        let oldest = oldest_recent_report(now, map);
+        let busy = |rank| self.reports.get(&rank).filter(|report| report.at >= oldest).map(|report| report.load.busy);
+        balancer::wants_short_logs(map, &Policy::of(map), rank, busy)
     }
 
     /// Chooses new owners for the subtrees of a rank that is down.
@@ -185,7 +197,7 @@ impl Balancer {
 
     /// The loads of all ranks that are up and have reported recently.
     fn recent_loads(&self, now: Duration, map: &ClusterMap) -> BTreeMap<Rank, Load> {
-        let oldest = now.saturating_sub((2 * interval(map)).max(lease(map)));
+        let oldest = oldest_recent_report(now, map);
         let is_fresh =
             |rank: &Rank, report: &Report| report.at >= oldest && map.ranks.get(rank).is_some_and(|info| info.up);
         let recent = self.reports.iter().filter(|(rank, report)| is_fresh(rank, report));

@@ -9,6 +9,7 @@
 //! | `messages`, `tasks` | messages to the actor; its work outside the turns |
 //! | `deps`, `map_view` | the services of the rank; the cluster map as the actor sees it |
 //! | `job`, `jobs`, `run_queue` | an operation; all operations that can run or wait; their order |
+//! | `scheduler` | the order in which the actors of a rank work on their backlogs |
 //! | `turn`, `outcomes` | a turn; commits and replies after an operation |
 //! | `clients`, `replies` | requests of sessions; replies that wait until their state is durable (I2) |
 //! | `permits`, `user_limits` | the tokens in an answer (R76); the limits of a user (R88) |
@@ -26,6 +27,7 @@ pub(super) mod outcomes;
 pub(super) mod permits;
 pub(super) mod replies;
 pub(super) mod run_queue;
+pub(super) mod scheduler;
 pub(super) mod stop;
 pub(super) mod tasks;
 pub(super) mod turn;
@@ -52,6 +54,7 @@ use self::messages::{
     MapChanged, Release, Repair, ResolveDirectory, Stop, Submit, Synchronize, Thaw,
 };
 use self::replies::Replies;
+use self::scheduler::Registration;
 use self::tasks::Tasks;
 use super::ActorDeps;
 use super::borders::cache_copy::CacheCopy;
@@ -170,7 +173,7 @@ impl Subtree {
         let (ended, end) = oneshot::channel();
         let address = Self::create(|ctx| {
             ctx.set_mailbox_capacity(MAILBOX);
-            ctx.spawn(TurnLoop { ended: Some(ended) });
+            ctx.spawn(TurnLoop { scheduler: deps.scheduler.register(), ended: Some(ended) });
             Self::new(deps, launch, ctx.address())
         });
         (address, end)
@@ -245,6 +248,7 @@ impl Actor for Subtree {
 
 /// Runs a turn whenever messages came in, after their handlers.
 struct TurnLoop {
+    scheduler: Registration,
     /// Receives the end of the actor.
     ended: Option<oneshot::Sender<()>>,
 }
@@ -258,7 +262,7 @@ impl ActorFuture<Subtree> for TurnLoop {
         ctx: &mut Context<Subtree>,
         task: &mut TaskContext<'_>,
     ) -> Poll<()> {
-        let has_more = subtree.turn();
+        let has_more = subtree.turn(self.scheduler.allowance());
         if subtree.can_end() {
             subtree.end();
             if let Some(ended) = self.ended.take() {
@@ -267,6 +271,7 @@ impl ActorFuture<Subtree> for TurnLoop {
             ctx.terminate();
             return Poll::Ready(());
         }
+        self.scheduler.end_turn(subtree.has_backlog(), task.waker());
         if has_more {
             // The other tasks of this thread run first (R27).
             task.waker().wake_by_ref();

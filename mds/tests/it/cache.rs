@@ -55,6 +55,11 @@ fn requests_of_a_client_that_does_not_read_replies_are_refused() {
         for _ in 0..9 {
             reads.extend(client.send(vec![read_file("file"); 100]).await);
         }
+        // Busy sessions are served in rounds, so the reads have run when as many requests of another session have.
+        let mut other = rank.connect(2).await;
+        for id in other.send(vec![stat("file"); 900]).await {
+            other.reply(id).await;
+        }
         let (mut read, mut refused) = (0, 0);
         for id in reads {
             match result(client.reply(id).await) {

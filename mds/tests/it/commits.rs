@@ -106,6 +106,8 @@ fn changes_during_a_commit_share_the_next_commit() {
         let mut ids = client.send(vec![write_file("dir/a", b"1")]).await;
         world.records.wait_for_commits(1).await;
         ids.extend(client.send((0..200).map(|n| write_file(&format!("dir/b{n}"), b"2")).collect()).await);
+        // The requests of a session run in their order, so this answer shows that all creates have run.
+        client.call(stat("")).await.unwrap();
         assert!(client.is_unanswered(ids[200]).await);
         world.records.set_gate(Gate::Open);
         for id in ids {

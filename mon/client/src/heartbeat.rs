@@ -56,11 +56,8 @@ enum Report {
         usage: Arc<dyn Fn() -> OsdReport + Send + Sync>,
         removals: Arc<dyn Fn(Vec<mon::DemoteMemberRequest>) + Send + Sync>,
     },
-    /// A rank reports its load. It gets the splits and merges that the balancer requests.
-    Load {
-        load: Arc<dyn Fn() -> RankReport + Send + Sync>,
-        hints: Arc<dyn Fn(Vec<mon::SplitRequest>, Vec<u64>) + Send + Sync>,
-    },
+    /// A rank reports its load. It gets the requests of the balancer.
+    Load { load: Arc<dyn Fn() -> RankReport + Send + Sync>, hints: Arc<dyn Fn(mon::HeartbeatResponse) + Send + Sync> },
 }
 
 /// The task that sends the heartbeats of one daemon.
@@ -90,8 +87,8 @@ impl MonClient {
         spawn(self.clone(), Daemon::Osd(osd), incarnation, lease, env.clone(), report);
     }
 
-    /// Spawns the heartbeat task of a rank. `load` returns the load. `hints` gets the directories to split off and the
-    /// subtrees to merge. Both functions run on the caller's runtime and must be quick.
+    /// Spawns the heartbeat task of a rank. `load` returns the load. `hints` gets each answer, which has the requests
+    /// of the balancer. Both functions run on the caller's runtime and must be quick.
     pub fn heartbeat_rank(
         &self,
         rank: Rank,
@@ -99,7 +96,7 @@ impl MonClient {
         lease: Arc<Lease>,
         env: &Env,
         load: Arc<dyn Fn() -> RankReport + Send + Sync>,
-        hints: Arc<dyn Fn(Vec<mon::SplitRequest>, Vec<u64>) + Send + Sync>,
+        hints: Arc<dyn Fn(mon::HeartbeatResponse) + Send + Sync>,
     ) {
         let report = Report::Load { load, hints };
         spawn(self.clone(), Daemon::Rank(rank), incarnation, lease, env.clone(), report);
@@ -204,9 +201,7 @@ impl HeartbeatTask {
         self.wait_for_map(response.map_epoch, sent, granted).await?;
         self.lease.renew(sent, granted);
         match &self.report {
-            Report::Load { hints, .. } if !(response.splits.is_empty() && response.merges.is_empty()) => {
-                hints(response.splits, response.merges);
-            }
+            Report::Load { hints, .. } => hints(response),
             Report::Usage { removals, .. } if !response.removals.is_empty() => removals(response.removals),
             _ => {}
         }

@@ -313,3 +313,12 @@ fn a_decision_gets_its_realized_gain_when_the_moves_have_ended() {
     }
     assert_eq!(gain(&balancer).busy_realized_permille, Some(400));
 }
+
+#[test]
+fn r71_an_outdated_report_of_an_idle_rank_causes_no_short_logs() {
+    let (map, mut balancer) = (map(0), Balancer::default());
+    report_all(&mut balancer, &map, [1000, 0, 0], SECOND);
+    assert!(balancer.wants_short_logs(Rank(0), SECOND, &map));
+    balancer.report(Rank(0), mon::RankLoad { busy_permille: 1000, ..mon::RankLoad::default() }, 60 * SECOND);
+    assert!(!balancer.wants_short_logs(Rank(0), 60 * SECOND, &map));
+}

@@ -50,6 +50,7 @@ impl Node {
         let lease = leader.leases.grant(heartbeat.daemon, heartbeat.arrived, &self.map);
         leader.reachability.report(reporter, &heartbeat.unreachable, heartbeat.arrived, &self.map);
         leader.leases.stores.insert(heartbeat.daemon, *heartbeat.store.unwrap_or_default());
+        let mut wants_short_logs = false;
         let (Hints { splits, merges }, removals) = match heartbeat.daemon {
             Daemon::Osd(osd) => {
                 if let Some(disk) = heartbeat.disk {
@@ -71,12 +72,13 @@ impl Node {
                 if let Some(load) = heartbeat.load {
                     leader.balancer.report(rank, *load, heartbeat.arrived);
                 }
+                wants_short_logs = leader.balancer.wants_short_logs(rank, heartbeat.arrived, &self.map);
                 (leader.balancer.take_hints(rank), Vec::new())
             }
         };
         let lease_millis = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
         // The lease counts only when the daemon has the map of this epoch (R13).
-        Ok(HeartbeatResponse { lease_millis, map_epoch: self.map.epoch.0, splits, merges, removals })
+        Ok(HeartbeatResponse { lease_millis, map_epoch: self.map.epoch.0, splits, merges, removals, wants_short_logs })
     }
 
     /// Records which OSDs a client cannot reach, and for what it waits.

@@ -23,7 +23,7 @@ fn beat(client: &MonClient, daemon: Daemon, incarnation: u64) -> (Env, Arc<Lease
         }
         Daemon::Rank(rank) => {
             let load = Arc::new(RankReport::default);
-            client.heartbeat_rank(rank, incarnation, Arc::clone(&lease), &env, load, Arc::new(|_, _| {}));
+            client.heartbeat_rank(rank, incarnation, Arc::clone(&lease), &env, load, Arc::new(|_| {}));
         }
     }
     (env, lease)

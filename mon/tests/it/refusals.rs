@@ -46,7 +46,7 @@ async fn r47_daemons_of_a_deleted_cluster_are_refused_and_stop() {
     let env = Env::system();
     let lease = Arc::new(Lease::new(Arc::clone(&env.clock)));
     let load = Arc::new(Default::default);
-    let hints = Arc::new(|_: Vec<mon::SplitRequest>, _: Vec<u64>| {});
+    let hints = Arc::new(|_: mon::HeartbeatResponse| {});
     client.heartbeat_rank(Rank(0), old.incarnation, Arc::clone(&lease), &env, load, hints);
     until_valid(&lease).await;
     mon.stop().await;

@@ -149,7 +149,7 @@ async fn contend(first_boot: u8, held: Held) -> turmoil::Result {
         let Ok(registered) = client().register_rank(rank(boot)).await else { continue };
         let lease = Arc::new(Lease::new(Arc::clone(&env.clock)));
         let load = Arc::new(RankReport::default);
-        client().heartbeat_rank(Rank(0), registered.incarnation, Arc::clone(&lease), &env, load, Arc::new(|_, _| {}));
+        client().heartbeat_rank(Rank(0), registered.incarnation, Arc::clone(&lease), &env, load, Arc::new(|_| {}));
         // The process stops after a while, without a message to the mons.
         for _ in 0..150 {
             if env.shutdown.is_stopping() {

@@ -26,7 +26,7 @@ async fn live(number: u32) -> turmoil::Result {
         }
     };
     let lease = Arc::new(Lease::new(Arc::clone(&env.clock)));
-    let hints = Arc::new(|_, _| ());
+    let hints = Arc::new(|_| ());
     client().heartbeat_rank(Rank(number), registered.incarnation, lease, &env, Arc::new(Default::default), hints);
     std::future::pending().await
 }

@@ -241,8 +241,8 @@ impl FakeRank {
                 ..RankReport::default()
             })
         };
-        let hints = Arc::new(move |splits: Vec<SplitRequest>, _: Vec<u64>| {
-            for split in splits {
+        let hints = Arc::new(move |answer: pando_proto::mon::HeartbeatResponse| {
+            for split in answer.splits {
                 let _ = asked.send(split);
             }
         });

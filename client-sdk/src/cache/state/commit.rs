@@ -155,6 +155,7 @@ impl CacheState {
         if stream.log.position() > before {
             self.unstored.authors.take_from_log(subtree, |last| stream.log.is_durable(last));
             let now = self.clock.boottime();
+            stream.window.set_short(ack.wants_short_log);
             stream.window.acknowledged(stream.log.position(), now);
             stream.time_entries(now);
             // R59: the wait for the next acknowledgement begins now.

@@ -5,6 +5,7 @@ mod claims;
 mod losses;
 mod recall;
 mod seal;
+mod window;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

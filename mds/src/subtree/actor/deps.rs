@@ -8,6 +8,7 @@ use pando_mon_client::MapWatch;
 use pando_proto::Rank;
 use pando_rpc::{Clock, Lease};
 
+use super::scheduler::Scheduler;
 use crate::backends::Backends;
 use crate::full_pgs::FullPgs;
 use crate::load::Loads;
@@ -29,6 +30,8 @@ pub(crate) struct ActorDeps {
     pub maps: MapWatch,
     /// Memory budget of all caches.
     pub memory: Memory,
+    /// The order in which the actors work on their backlogs (R27).
+    pub scheduler: Scheduler,
     pub topology: TopologyCache,
     pub sessions: Sessions,
     /// Receives the load of the subtrees, and the status of their background jobs.

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use pando_proto::{Ino, ShardId, SubtreeId};
+use pando_proto::{ClientId, Ino, ShardId, SubtreeId};
 use pando_rpc::Clock;
 
-use super::job::Job;
+use super::job::{Job, ReplyTo};
 use super::run_queue::RunQueue;
 use crate::trace::Cause;
 
@@ -142,7 +142,25 @@ impl Jobs {
         if self.is_paused {
             job.stopwatch.switch(Cause::Move, self.clock.boottime());
         }
-        self.runnable.push(job.client, job);
+        // The rank's own work often queues its next step at once, and no client waits for it.
+        if job.client == ClientId(0) && matches!(job.to, ReplyTo::Nobody) {
+            self.runnable.push_busy(job.client, job);
+        } else {
+            self.runnable.push(job.client, job);
+        }
+    }
+
+    /// Queues the job for the next entry of a log, in which so many entries wait.
+    pub fn push_log_entry(&mut self, mut job: Job, entries: usize) {
+        if self.is_paused {
+            job.stopwatch.switch(Cause::Move, self.clock.boottime());
+        }
+        self.runnable.push_log_entry(job.client, job, entries);
+    }
+
+    /// Sets whether the quiet sessions that arrive from now on go before the backlog.
+    pub fn set_favors_quiet(&mut self, favors_quiet: bool) {
+        self.runnable.favors_quiet = favors_quiet;
     }
 
     /// Queues a job before all others but the priority jobs.
@@ -155,14 +173,19 @@ impl Jobs {
         self.priority.push_back(job);
     }
 
-    /// Returns the next job to run; only priority jobs unless `all` is set.
-    pub fn next(&mut self, all: bool) -> Option<Job> {
-        self.priority.pop_front().or_else(|| if all { self.runnable.pop() } else { None })
+    /// Returns the next job to run; only priority jobs unless `all` is set. The backlog also needs `with_backlog`.
+    pub fn next(&mut self, all: bool, with_backlog: bool) -> Option<Job> {
+        self.priority.pop_front().or_else(|| if all { self.runnable.pop(with_backlog) } else { None })
     }
 
-    /// True if [`Self::next`] returns a job.
-    pub fn has_next(&self, all: bool) -> bool {
-        !self.priority.is_empty() || (all && !self.runnable.is_empty())
+    /// True if [`Self::next`] returns a job without the backlog.
+    pub fn has_urgent(&self, all: bool) -> bool {
+        !self.priority.is_empty() || (all && self.runnable.has_urgent())
+    }
+
+    /// True if jobs of busy sessions wait.
+    pub fn has_backlog(&self) -> bool {
+        self.runnable.has_backlog()
     }
 
     /// Removes jobs from the queue of those that can run.

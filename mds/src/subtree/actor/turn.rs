@@ -13,6 +13,7 @@ use super::errors::overloaded;
 use super::job::{Job, Prepared, ReplyTo, Work};
 use super::jobs::WaitFor;
 use super::messages::Event;
+use super::scheduler::Allowance;
 use crate::memory::Kind;
 use crate::subtree::borders::freezer::FreezeEvent;
 use crate::subtree::borders::transactions::TransactionEvent;
@@ -53,18 +54,23 @@ impl Subtree {
         self.drive_relief(ReliefEvent::Resume);
     }
 
-    /// Runs a slice of work; true if more can be done at once.
-    pub(in crate::subtree) fn turn(&mut self) -> bool {
+    /// Runs a slice of work; true if more can be done at once, apart from the backlog.
+    pub(in crate::subtree) fn turn(&mut self, allowance: Allowance) -> bool {
         self.now = self.deps.clock.wall_nanos();
         let began = self.deps.clock.boottime();
         self.namespace.set_awaited_sessions(self.reclaims.len());
         self.jobs.set_paused(!self.may_run());
+        // R32: clients that have returned their leases send requests instead, which must not delay the remaining logs.
+        self.jobs.set_favors_quiet(!self.freezer.has_freeze());
+        let mut has_only_long_logs = true;
         let (mut left, mut operations) = (OPERATIONS_PER_TURN, 0);
         while left > 0 {
+            has_only_long_logs &= !self.has_urgent_jobs();
             if let Some(event) = self.tasks.events.pop_front() {
                 self.on_event(event);
                 left = left.saturating_sub(4);
-            } else if let Some(job) = self.next_job() {
+            } else if let Some(job) = self.next_job(allowance) {
+                has_only_long_logs &= matches!(job.work, Work::RunLog);
                 self.run(job);
                 operations += 1;
                 left -= 1;
@@ -80,22 +86,31 @@ impl Subtree {
                 break;
             }
         }
-        let is_evicting = self.flush();
+        // Each commit of a log costs an acknowledgement too, so the entries of a whole quantum share one.
+        let holds_commits = has_only_long_logs && allowance.continues && self.has_backlog();
+        let is_evicting = self.flush(holds_commits);
+        // A freeze may just have stopped the backlog, and then the scheduler gives no further turn.
+        let has_commits_left = holds_commits && !self.has_backlog();
         let ended = self.deps.clock.boottime();
         self.load.count_requests(self.replies.take_traces(), &self.view.map, ended);
         self.load.turn(began, ended, operations, &mut self.namespace, &self.reclaims);
-        is_evicting || !self.tasks.events.is_empty() || self.has_jobs()
+        is_evicting || has_commits_left || !self.tasks.events.is_empty() || self.has_urgent_jobs()
     }
 
-    fn next_job(&mut self) -> Option<Job> {
+    fn next_job(&mut self, allowance: Allowance) -> Option<Job> {
         if self.stop_reason.is_some() {
             return None;
         }
-        self.jobs.next(self.may_run())
+        self.jobs.next(self.may_run(), allowance.runs_backlog)
     }
 
-    fn has_jobs(&self) -> bool {
-        self.stop_reason.is_none() && self.jobs.has_next(self.may_run())
+    fn has_urgent_jobs(&self) -> bool {
+        self.stop_reason.is_none() && self.jobs.has_urgent(self.may_run())
+    }
+
+    /// True if jobs of busy sessions could run. They wait for the rank's scheduler.
+    pub(in crate::subtree) fn has_backlog(&self) -> bool {
+        self.stop_reason.is_none() && self.may_run() && self.jobs.has_backlog()
     }
 
     /// True if operations may run. Transactions from before the takeover end first (R18).
@@ -103,8 +118,8 @@ impl Subtree {
         self.freezer.is_running() && !self.transactions.is_recovering()
     }
 
-    /// Sends what the turn caused; true if there is more to evict.
-    fn flush(&mut self) -> bool {
+    /// Sends what the turn caused; true if there is more to evict. With `holds_commits`, the commits wait.
+    fn flush(&mut self, holds_commits: bool) -> bool {
         if self.stop_reason.is_none() {
             if self.reclaims.finish_ended() {
                 self.remove_orphans_after_grace();
@@ -115,8 +130,10 @@ impl Subtree {
             self.check_inherited_limits();
             self.count_if_due();
             self.start_fetches();
-            let effects = self.commits.flush(&self.view.map, || self.deps.clock.boottime());
-            self.apply_commit_effects(effects);
+            if !holds_commits {
+                let effects = self.commits.flush(&self.view.map, || self.deps.clock.boottime());
+                self.apply_commit_effects(effects);
+            }
             self.drive_transactions(TransactionEvent::TurnEnded);
         }
         self.send_replies();

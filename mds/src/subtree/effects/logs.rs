@@ -1,5 +1,7 @@
 //! Jobs that run the logs of sessions, and the commits of their entries (R38, R42).
 
+use std::sync::atomic::Ordering;
+
 use pando_mds_core::api::{BatchId, Change, Context, Done, Outcome, Reads, Write};
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
@@ -23,12 +25,12 @@ impl Subtree {
         if !self.share.has_room(Kind::PendingBytes, self.commits.pending_bytes()) {
             return self.leases.note_wait_for_commits(client, self.deps.clock.boottime());
         }
-        let Some(yields) = self.leases.begin_log_job(client) else { return };
+        let Some(entries) = self.leases.begin_log_job(client) else { return };
         let now = self.deps.clock.boottime();
         let mut stopwatch = self.leases.next_stopwatch(client).unwrap_or(Stopwatch::start(now));
         stopwatch.switch(Cause::Queue, now);
         let job = self.new_timed_job(Work::RunLog, client, 0, ReplyTo::Nobody, stopwatch);
-        if yields { self.jobs.push(job) } else { self.jobs.push_front(job) }
+        self.jobs.push_log_entry(job, entries);
     }
 
     /// Runs the next entry of a log. Returns the job if it has to wait.
@@ -114,7 +116,8 @@ impl Subtree {
         let client = job.client;
         let Some(entry) = self.leases.take_entry(client) else { return };
         let trace = Trace::of_entry(client, job.stopwatch, &entry);
-        let mut answer = LogDurable::default();
+        let wants_short_log = self.deps.loads.wants_short_logs.load(Ordering::Relaxed);
+        let mut answer = LogDurable { wants_short_log, ..LogDurable::default() };
         // R54: the token is issued now, although the answer may leave after a fence.
         let written = match (&entry.action, &reply) {
             (Some(Action::ReserveObjects(reservation)), _) => Some(Ino(reservation.ino)),

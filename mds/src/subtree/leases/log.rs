@@ -16,8 +16,6 @@ use super::holder::{Log, QueuedEntry};
 use super::{LeaseEffect, Leases};
 use crate::trace::{Cause, Stopwatch};
 
-/// Entries of one log that run in a row, before other jobs get their turn.
-const ENTRIES_IN_A_ROW: u64 = 64;
 /// Time for which a log stays open after the last turn of its session.
 const NEXT_TURN_TIME: Duration = Duration::from_secs(1);
 
@@ -93,12 +91,11 @@ impl Leases {
         self.effects.push(LeaseEffect::RunLog(client));
     }
 
-    /// Counts a job for the next entry of a log. Returns whether the job lets other jobs run first, or `None` if no job
-    /// is due.
-    pub fn begin_log_job(&mut self, client: ClientId) -> Option<bool> {
+    /// Counts a job for the next entry of a log. Returns the number of entries that wait, or `None` if no job is due.
+    pub fn begin_log_job(&mut self, client: ClientId) -> Option<usize> {
         let log = self.log_mut(client).filter(|log| !log.has_job && !log.is_paused && !log.queue.is_empty())?;
         log.has_job = true;
-        Some(log.position.is_multiple_of(ENTRIES_IN_A_ROW))
+        Some(log.queue.len())
     }
 
     /// Counts the end of the job of a log.
@@ -228,7 +225,8 @@ impl Leases {
             batches.extend(reads);
         }
         let is_replaced = |(earlier, ack): &(Reads, LogDurable)| {
-            *earlier == batches && *ack == LogDurable { position: ack.position, ..LogDurable::default() }
+            let &LogDurable { position, wants_short_log, .. } = ack;
+            *earlier == batches && *ack == LogDurable { position, wants_short_log, ..LogDurable::default() }
         };
         if log.acks.back().is_some_and(is_replaced) {
             log.acks.pop_back();

@@ -269,6 +269,19 @@ fn r38_entries_of_one_batch_get_one_acknowledgement_when_it_is_durable() {
 }
 
 #[test]
+fn r71_a_request_for_a_short_log_causes_no_further_acknowledgements() {
+    let mut rig = Rig::new();
+    rig.ask(A, true);
+    let short = |position| LogDurable { position, wants_short_log: true, ..LogDurable::default() };
+    for _ in 0..3 {
+        rig.queue(A, LogEntry::default());
+        rig.leases.take_entry(A);
+        rig.leases.acknowledge(A, short(0), Reads::new());
+    }
+    assert_eq!(rig.sent(A), [Outgoing::Durable(short(3))]);
+}
+
+#[test]
 fn r67_a_busy_writer_is_recalled_when_its_turn_is_over_and_keeps_its_log() {
     let mut rig = Rig::new();
     rig.ask(A, true);

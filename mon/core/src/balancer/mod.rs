@@ -9,6 +9,7 @@
 //! | `balance_load` | moves and splits because a rank is nearly saturated |
 //! | `idle` | merges of subtrees that are not needed any more |
 //! | `assign` | new owners for the subtrees of a rank that went down |
+//! | `short_logs` | the ranks that keep the logs of their clients short, so that a split or move is quick |
 
 mod assign;
 mod balance_load;
@@ -16,6 +17,7 @@ mod constraints;
 mod history;
 mod idle;
 mod load;
+mod short_logs;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,6 +32,7 @@ pub use history::History;
 pub(crate) use idle::is_automatic;
 pub use idle::{SpareSubtree, spare_subtree};
 pub use load::{HotDirectory, Load, SubtreeLoad};
+pub use short_logs::wants_short_logs;
 
 /// Upper limit of [`most_automatic_subtrees`].
 const MOST_AUTOMATIC_SUBTREES: u64 = 3072;

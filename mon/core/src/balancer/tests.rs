@@ -10,6 +10,7 @@ use crate::invariants;
 mod assign;
 mod constraints;
 mod load;
+mod short_logs;
 
 /// Model of a directory tree with load, and of ranks with a limited capacity. All decisions are carried out.
 struct World {

@@ -1,15 +1,23 @@
 //! Number of entries of a log that may wait for the rank (R71).
 //!
-//! A recall waits for the whole log. So the log is kept as short as what the rank makes durable in about a second.
+//! A recall waits for the whole log. So the log is kept as short as what the rank makes durable in about a second, or
+//! in a quarter of that while the rank asks for short logs.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use pando_mds_core::leases::MAX_LOG_ENTRIES;
 
-/// Time that an entry should wait for its acknowledgement, at most.
-const TARGET_DELAY: Duration = Duration::from_secs(1);
-const MIN_ENTRIES: usize = 128;
+/// The length at which a window aims.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Target {
+    /// Time that an entry should wait for its acknowledgement, at most.
+    delay: Duration,
+    min_entries: usize,
+}
+
+const USUAL: Target = Target { delay: Duration::from_secs(1), min_entries: 128 };
+const SHORT: Target = Target { delay: Duration::from_millis(250), min_entries: 16 };
 const FIRST_ENTRIES: usize = 256;
 
 /// Entries whose acknowledgement is timed.
@@ -24,18 +32,29 @@ struct Probe {
 #[derive(Debug)]
 pub(in crate::cache) struct Window {
     entries: usize,
+    target: Target,
     probe: Option<Probe>,
 }
 
 impl Default for Window {
     fn default() -> Self {
-        Self { entries: FIRST_ENTRIES, probe: None }
+        Self { entries: FIRST_ENTRIES, target: USUAL, probe: None }
     }
 }
 
 impl Window {
     pub fn entries(&self) -> usize {
         self.entries
+    }
+
+    /// Notes whether the rank asks for a short log. The window follows at once, because a measurement at a saturated
+    /// rank takes seconds.
+    pub fn set_short(&mut self, is_short: bool) {
+        if is_short && self.target == USUAL {
+            self.entries /= USUAL.min_entries / SHORT.min_entries;
+        }
+        self.target = if is_short { SHORT } else { USUAL };
+        self.entries = self.entries.max(self.target.min_entries);
     }
 
     /// Notes that the log has entries at these positions.
@@ -50,10 +69,10 @@ impl Window {
         };
         let delay = now.saturating_sub(since).max(Duration::from_micros(1));
         // At the measured rate, the rank makes so many entries durable within the target delay.
-        let in_time = ((position - positions.start) as f64 * TARGET_DELAY.div_duration_f64(delay)) as usize;
+        let in_time = ((position - positions.start) as f64 * self.target.delay.div_duration_f64(delay)) as usize;
         // A few entries that came back in time do not show a limit of the rank.
-        let least = if delay <= TARGET_DELAY { self.entries } else { self.entries / 2 };
-        self.entries = in_time.clamp(least, self.entries * 2).clamp(MIN_ENTRIES, MAX_LOG_ENTRIES);
+        let least = if delay <= self.target.delay { self.entries } else { self.entries / 2 };
+        self.entries = in_time.clamp(least, self.entries * 2).clamp(self.target.min_entries, MAX_LOG_ENTRIES);
     }
 
     /// Forgets the timed entries, because their stream has failed.
@@ -81,7 +100,22 @@ mod tests {
         let mut window = Window::default();
         assert_eq!(after_rounds(&mut window, 100_000), MAX_LOG_ENTRIES);
         assert_eq!(after_rounds(&mut window, 512), 512);
-        assert_eq!(after_rounds(&mut window, 1), MIN_ENTRIES);
+        assert_eq!(after_rounds(&mut window, 1), USUAL.min_entries);
+        assert_eq!(after_rounds(&mut window, 1024), 1024);
+    }
+
+    #[test]
+    fn r71_a_short_window_begins_at_once_and_holds_a_quarter_second() {
+        let mut window = Window::default();
+        assert_eq!(after_rounds(&mut window, 50), 128);
+        window.set_short(true);
+        assert_eq!(window.entries(), 16);
+        assert_eq!(after_rounds(&mut window, 1024), 256);
+        window.set_short(true);
+        assert_eq!(window.entries(), 256, "each acknowledgement repeats the request");
+        assert_eq!(after_rounds(&mut window, 50), 16);
+        window.set_short(false);
+        assert_eq!(window.entries(), 128);
         assert_eq!(after_rounds(&mut window, 1024), 1024);
     }
 
@@ -89,10 +123,10 @@ mod tests {
     fn r71_single_entries_and_failed_streams_leave_the_window_alone() {
         let mut window = Window::default();
         window.filled(0..1, Duration::ZERO);
-        window.acknowledged(1, TARGET_DELAY / 10);
-        window.filled(1..200, TARGET_DELAY);
+        window.acknowledged(1, USUAL.delay / 10);
+        window.filled(1..200, USUAL.delay);
         window.interrupt();
-        window.acknowledged(200, TARGET_DELAY * 9);
+        window.acknowledged(200, USUAL.delay * 9);
         assert_eq!(window.entries(), FIRST_ENTRIES);
     }
 }
