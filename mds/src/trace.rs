@@ -140,6 +140,7 @@ impl Trace {
             Some(Action::ReserveObjects(reservation)) => of_inode("reserve_objects", reservation.ino),
             Some(Action::ObjectsWritten(report)) => of_inode("objects_written", report.ino),
             Some(Action::GetPlacement(ino)) => of_inode("get_placement", *ino),
+            Some(Action::LeaseFile(ino)) => of_inode("lease_file", *ino),
             Some(Action::TakeInos(_)) => of_inode("take_inos", 0),
             None => of_inode("unknown", 0),
         };

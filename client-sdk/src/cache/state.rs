@@ -10,6 +10,7 @@
 //! | `guesses.rs` | requests for the leases and records that a program will probably need |
 //! | `disk.rs` | requests for bodies go to the disk cache first |
 //! | `recall.rs` | a recall, from its arrival to its answer |
+//! | `separate.rs` | files that are being written get leases of their own |
 //! | `claims.rs` | the claims to map files for writing |
 //! | `succession.rs` | crash records for a later process, and the losses of an earlier one |
 //! | `kept.rs` | the copy of a directory stays between two leases |
@@ -29,6 +30,7 @@ pub(super) mod parts;
 mod progress;
 mod recall;
 mod seal;
+mod separate;
 mod streams;
 mod succession;
 mod turns;
@@ -41,7 +43,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lru::LruCache;
 use pando_mds_core::api::BatchId;
-use pando_mds_core::leases::{LeasedCopy, MAX_LOG_ENTRIES, covering_dir};
+use pando_mds_core::leases::{LeasedCopy, MAX_LOG_ENTRIES};
 use pando_mon_client::MapWatch;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{Acquire, InodeRecord, Placement, WantedRecords};
@@ -224,6 +226,7 @@ impl CacheState {
             body_bytes: usage.body_bytes,
             dirty_bytes: (self.log_bytes() + self.buffers.bytes()) as u64,
             leases: self.leases.len() as u64,
+            file_leases: self.copy.separate_count() as u64,
         }
     }
 
@@ -417,7 +420,7 @@ impl CacheState {
             let request = Acquire { ino: ino.0, ..Acquire::default() };
             return Err(if self.is_scratch(ino) { Need::Rank } else { Need::Lease(request) });
         };
-        let dir = covering_dir(ino, &inode).ok_or(Need::Rank)?;
+        let dir = self.copy.covering_dir(ino).ok_or(Need::Rank)?;
         self.check_read(&[dir])?;
         Ok((inode, *self.leases.get(dir).ok_or(Need::Rank)?))
     }

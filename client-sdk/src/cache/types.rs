@@ -35,8 +35,10 @@ pub struct CacheContents {
     pub body_bytes: u64,
     /// Bytes of the changes and data that are not durable yet.
     pub dirty_bytes: u64,
-    /// Number of leased directories.
+    /// Number of leased directories and files.
     pub leases: u64,
+    /// Number of those leases that are on single files.
+    pub file_leases: u64,
 }
 
 /// A further cache that keeps answers of a [`Cache`](crate::Cache), such as that of the kernel (R43).

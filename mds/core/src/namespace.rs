@@ -82,6 +82,8 @@ pub struct Namespace {
     lease_bytes: usize,
     /// Changes of the directories of which clients keep copies without a lease (R68).
     journals: Journals,
+    /// The files that have leases of their own, and that no lease on their directory covers (R28).
+    pub(crate) separate_files: BTreeSet<Ino>,
     /// The counting of usage (R96).
     pub(crate) ledger: Ledger,
     /// The snapshots that may read the records (R104).

@@ -119,6 +119,16 @@ impl Leases {
         !self.awaited.is_empty() || dirs.any(is_meant)
     }
 
+    /// Returns the granted leases.
+    pub fn table(&self) -> &LeaseTable {
+        &self.table
+    }
+
+    /// Returns true for a cache of release 0.6, which can use no lease on a separate file (R28).
+    pub fn refuses_file_leases(&self, client: ClientId) -> bool {
+        self.holders.get(&client).is_some_and(|holder| !holder.takes_file_leases)
+    }
+
     /// Returns true if a session has a stream, a lease or a log.
     pub fn has_holders(&self) -> bool {
         !self.holders.is_empty()

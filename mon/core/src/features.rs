@@ -90,6 +90,8 @@ pub enum Feature {
     LastingTrashes,
     /// One put creates a copy with all its attributes (R155).
     WholeCopies,
+    /// An open file can have leases of its own, apart from those on its directory (R28).
+    FileLeases,
 }
 
 impl Feature {
@@ -134,6 +136,7 @@ impl Feature {
             | Self::Evictions
             | Self::LifecycleForms
             | Self::WholeCopies
+            | Self::FileLeases
             | Self::LastingTrashes => 5,
         }
     }

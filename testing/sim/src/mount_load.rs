@@ -47,6 +47,8 @@ const OBJECT_BYTES: usize = 64 << 10;
 const TINY_CACHE_BYTES: u64 = 16 << 10;
 /// Name under which calls are counted that did not wait for the cluster.
 pub const LOCAL_CALLS: &str = "mount: local";
+/// Name under which the calls of mounts are counted that had a lease on a single file.
+pub const CALLS_WITH_FILE_LEASES: &str = "mount: file lease";
 /// Name under which reported losses of changes are counted.
 pub const LOSSES: &str = "mount: losses";
 
@@ -110,6 +112,9 @@ impl<'a> MountLoad<'a> {
             None => timeout(CALL_TIMEOUT, Box::pin(self.plain.call(call))).await,
         };
         self.tally.borrow_mut().count(if began.elapsed().is_zero() { LOCAL_CALLS } else { "mount: waited" });
+        if self.mount(client).is_some_and(|mount| mount.cache.contents().file_leases > 0) {
+            self.tally.borrow_mut().count(CALLS_WITH_FILE_LEASES);
+        }
         answer.map_err(|_| format!("client {client}: {:.100} does not end", format!("{call:?}")))
     }
 

@@ -11,12 +11,12 @@ use pando_rpc::waiting_for;
 use super::claim::MappingClaim;
 use super::handle::Cache;
 use super::read_retry::ReadRetry;
-use crate::Result;
 use crate::cache::state::parts::authors::present_author;
 use crate::cache::state::parts::losses::lost_changes;
 use crate::cache::state::{CacheState, LocalResult, RequestKind, attr_of, is_allowed_while_full};
 use crate::cache::types::{Covered, Need, NoSpace};
 use crate::session::Destination;
+use crate::{Result, path};
 
 /// Requests for leases that one call makes before it asks the rank instead.
 const MAX_LEASE_ROUNDS: usize = 12;
@@ -110,6 +110,16 @@ impl Cache {
     }
 
     async fn run_without_lease(&self, bases: &[Ino], op: &Op) -> Result<Answer> {
+        let denied_file = self.lock().denied_file(bases[0], op);
+        if let (Some(file), Op::Stat(request)) = (denied_file, op) {
+            let by_number = StatRequest { target: Some(path::by_ino(file.0)), ..request.clone() };
+            // If the file was removed meanwhile, only a request by the name has the right answer.
+            if let Ok(mut answer) = self.run_at_rank(&[file], Op::Stat(by_number)).await
+                && attr_of(&mut answer).is_some_and(|attr| attr.nlink > 0)
+            {
+                return Ok(answer);
+            }
+        }
         let at_rank = self.run_at_rank(bases, op.clone());
         // R94: a file must not become a scratch file while a change of it is on its way.
         if !is_read(op) {

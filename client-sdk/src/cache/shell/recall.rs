@@ -27,8 +27,12 @@ impl Cache {
     /// Ends the answers in the outer cache that the leases on these directories have covered (R43).
     pub(super) async fn invalidate_dirs(&self, dirs: &[Ino]) {
         if !dirs.is_empty() {
-            let inodes = self.lock().shown_inodes_in(dirs);
-            self.invalidate(dirs.iter().map(|dir| dir.0).collect(), inodes).await;
+            let (dirs, inodes) = {
+                let state = self.lock();
+                let with_names = dirs.iter().filter(|dir| !state.has_file_lease(**dir));
+                (with_names.map(|dir| dir.0).collect(), state.shown_inodes_in(dirs))
+            };
+            self.invalidate(dirs, inodes).await;
         }
     }
 

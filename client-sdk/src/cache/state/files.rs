@@ -1,6 +1,7 @@
 //! Open files, and the sources of their reads (R33, R64).
 
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use pando_crash_records::{Stored, kinds};
@@ -32,6 +33,10 @@ pub(super) struct OpenInode {
     pub runs: usize,
     /// A handle tells the rank that the file runs (R89).
     pub is_registered_program: bool,
+    /// The last time at which the file was created, or got a buffer.
+    pub written_at: Option<Duration>,
+    /// The last time at which the cache has changed a lock on the file.
+    pub locked_at: Option<Duration>,
     /// A lock on the file was lost with a log.
     pub lost_locks: Option<Stored<kinds::LostLocks>>,
     /// The file was removed with data that waited for space. Its content is wrong, so reads and writes fail (R61).
@@ -84,6 +89,7 @@ impl CacheState {
     /// Notes that the last change has created an open file.
     pub fn note_created(&mut self, ino: Ino) {
         self.open.entry(ino).or_default().created_by = Some(self.last_batch);
+        self.note_writing(ino);
     }
 
     /// Notes that calls may use a file through a handle, past the cache. It cannot become a scratch file then.

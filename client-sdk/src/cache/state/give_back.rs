@@ -11,11 +11,13 @@ use super::{CHECK_INTERVAL, CacheState};
 /// Time between two searches for leases that are not needed.
 const GIVE_BACK_INTERVAL: Duration = Duration::from_secs(1);
 /// An exclusive lease becomes a shared lease after this time without a change (R35).
-const EXCLUSIVE_IDLE_TIME: Duration = Duration::from_secs(5);
+pub(super) const EXCLUSIVE_IDLE_TIME: Duration = Duration::from_secs(5);
 /// An exclusive lease becomes a shared lease after this time, once another session reads what the cache has written.
 const READ_IDLE_TIME: Duration = Duration::from_secs(1);
 /// A lease ends after this time without a use.
 const SHARED_IDLE_TIME: Duration = Duration::from_secs(3600);
+/// A lease on a file that is not open ends after this time without a use, so that the file can rejoin its directory (R28).
+const CLOSED_FILE_TIME: Duration = Duration::from_secs(1);
 /// A guessed lease ends after this time if no call has used it, because each change by another session needs a recall.
 const UNUSED_GUESS_TIME: Duration = Duration::from_secs(30);
 /// A stream without leases ends after this time without a use.
@@ -96,7 +98,9 @@ impl CacheState {
             let is_wrong_guess = lease.usage.is_guessed
                 && !lease.usage.is_used
                 && now >= lease.used_at.max(idle_since) + UNUSED_GUESS_TIME;
-            let keeps_shared = lease.used_at > used && !is_wrong_guess;
+            let is_closed_file =
+                lease.grant.is_of_file && !self.open.contains_key(&dir) && now >= lease.used_at + CLOSED_FILE_TIME;
+            let keeps_shared = lease.used_at > used && !is_wrong_guess && !is_closed_file;
             let is_idle = !keeps_shared || lease.grant.exclusive && idle_since <= changed;
             // R61: the recall could not end, and the changes would be lost.
             let is_needed = lease.grant.exclusive && self.buffers.waits_for_space_in(lease.subtree);

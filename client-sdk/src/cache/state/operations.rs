@@ -387,7 +387,7 @@ impl CacheState {
         if inode.kind() != FileKind::File || inode.dead || inode.parent != dir.0 || inode.name != name {
             return None;
         }
-        let coverage = self.check_read(&[dir]).ok()?;
+        let coverage = self.check_read(&[dir, self.copy.covering_dir(ino)?]).ok()?;
         // R68: a recall invalidates only the inodes that were shown under the lease.
         self.copy.show(ino);
         let mut attr = LeasedCopy::attr(ino, &inode);
@@ -413,6 +413,11 @@ impl CacheState {
             }
         }
         plan.dirty = self.dirty_files_in(&plan.exclusive);
+        // R41: the request may give a separate file a new name, and has to learn first if its data were lost.
+        if kind == RequestKind::Change {
+            let is_below = |ino: Ino| self.parent_of(ino).is_some_and(|dir| bases.contains(&dir));
+            plan.dirty.extend(self.buffers.files().filter(|ino| self.has_file_lease(*ino) && is_below(*ino)));
+        }
         Ok(plan)
     }
 }

@@ -38,6 +38,9 @@ impl CacheState {
         }
         if !exclusive.is_empty() {
             store_claims_in(self, |dir| exclusive.contains(&dir));
+            if recall.keeps_copy {
+                self.separate_written_files(&exclusive);
+            }
         }
         if !recall.keeps_shared {
             // R31: later renewals do not extend these leases. Reads continue for a moment, because the outer cache may
@@ -112,11 +115,13 @@ impl CacheState {
             if !recall.keeps_shared {
                 // Two recalls of one lease mean that it has ended by time in between, and the copy has missed changes.
                 // The second one to finish finds no lease, and drops the copy.
-                let is_needed_again = recall.keeps_copy || recall.ends_all;
+                let is_of_file = self.has_file_lease(*dir);
+                let is_needed_again = recall.keeps_copy || recall.ends_all && !is_of_file;
                 let may_keep = is_needed_again && is_answered && !self.copy.has_pending_change(*dir);
                 let journal = recall.keeps_copy.then_some((running.stream, recall.id));
                 if may_keep && self.leases.suspend(*dir, journal, now) {
-                    self.copy.suspend(*dir);
+                    // The file may rejoin its directory, so only the history of its lease is kept, for the next turn.
+                    if is_of_file { self.copy.forget(*dir) } else { self.copy.suspend(*dir) }
                 } else {
                     self.leases.remove(*dir);
                     self.copy.forget(*dir);

@@ -65,6 +65,7 @@ impl CacheState {
             || size > self.copy.max_file_size()
             || !fits_inline && (has_body || self.space.is_low)
         {
+            self.separate_before_request(ino, &lease);
             return Err(Need::Rank);
         }
         let subtree = self.check_change(&[Ino(lease.grant.dir)])?;
@@ -81,6 +82,7 @@ impl CacheState {
         }
         if !self.buffers.contains(ino) {
             self.copy.pin(ino);
+            self.note_writing(ino);
             self.unstored.add_buffers(ino, &inode.name);
         }
         self.unstored.authors.add_write(ino);

@@ -77,6 +77,8 @@ impl CacheState {
             position: stream.log.position(),
             exclusive: exclusive.iter().map(|dir| dir.0).collect(),
             takes_turns: true,
+            takes_file_leases: true,
+            files: exclusive.iter().filter(|ino| self.has_file_lease(**ino)).map(|ino| ino.0).collect(),
         })
     }
 

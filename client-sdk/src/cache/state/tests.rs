@@ -110,7 +110,7 @@ impl Fixture {
         self.effects();
         let mut inodes = vec![leased_inode(dir, FileKind::Directory, Ino::ROOT)];
         inodes.extend(files.iter().map(|file| leased_inode(*file, FileKind::File, dir)));
-        let lease = DirectoryLease { dir: dir.0, exclusive, inline_limit: INLINE_LIMIT, spread_levels: 0 };
+        let lease = DirectoryLease { dir: dir.0, exclusive, inline_limit: INLINE_LIMIT, ..Default::default() };
         let grant = Grant { request: Some(request), lease: Some(lease), inodes, ..Grant::default() };
         assert_eq!(self.receive(Event::Grant(grant)), []);
     }

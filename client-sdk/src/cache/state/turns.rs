@@ -15,7 +15,7 @@ use super::parts::mappings::is_claim;
 /// A directory that was changed within this time is probably changed again.
 const WRITING_TIME: Duration = Duration::from_millis(500);
 /// A lock that has changed within this time belongs to a transaction, which should end within the turn.
-const TRANSACTION_TIME: Duration = Duration::from_millis(500);
+pub(super) const TRANSACTION_TIME: Duration = Duration::from_millis(500);
 /// A wanted turn that has lasted so long ends with the last lock of a file. Shorter ones would be mostly recalls.
 const MIN_LOCKED_TURN: Duration = Duration::from_millis(20);
 
@@ -41,6 +41,9 @@ impl CacheState {
     /// file free. A program that polls for the lock, such as SQLite, would hardly ever meet that moment by itself.
     pub(super) fn note_lock_change(&mut self, ino: Ino) {
         let now = self.now();
+        if let Some(open) = self.open.get_mut(&ino) {
+            open.locked_at = Some(now);
+        }
         let Some(lease) = self.lease_of(ino) else { return };
         let dir = Ino(lease.grant.dir);
         let locks = self.copy.peek_inode(ino).map_or(&[][..], |inode| &inode.locks);

@@ -1,19 +1,21 @@
 //! Directories whose leases concern an operation (R28).
 
 use pando_proto::Ino;
-use pando_proto::mds::{DerivedRange, InodeRecord};
+use pando_proto::mds::log_entry::Action;
+use pando_proto::mds::{DerivedRange, InodeRecord, LogEntry};
 use smallvec::SmallVec;
 
 use crate::Namespace;
 use crate::api::{Change, Outcome};
 use crate::store::inode::{is_dir, range_of};
 
-/// Returns the directory whose lease covers an inode. No lease covers an inode without a name.
-pub fn covering_dir(ino: Ino, inode: &InodeRecord) -> Option<Ino> {
+/// Returns the directory whose lease covers an inode, unless that is a separate file. No lease covers an inode without a
+/// name.
+pub(super) fn covering_dir(ino: Ino, inode: &InodeRecord) -> Option<Ino> {
     (!inode.dead).then_some(if is_dir(inode) { ino } else { Ino(inode.parent) })
 }
 
-/// Directories whose leases concern an operation.
+/// Directories whose leases concern an operation. A separate file counts as a directory of its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
     /// The operation has read records that the leases on these directories cover.
@@ -57,7 +59,7 @@ impl Namespace {
                 // Each change of a name, link or body also changes its inode.
                 for staged in inodes.filter(|staged| !staged.is_new_dir) {
                     changed.extend(self.cached_cover(staged.ino));
-                    changed.extend(staged.inode.as_ref().and_then(|inode| covering_dir(staged.ino, inode)));
+                    changed.extend(staged.inode.as_ref().and_then(|inode| self.cover_of(staged.ino, inode)));
                     if staged.inode.as_deref().and_then(range_of).is_none() {
                         discarded = discarded.or(self.cache.peek_inode(staged.ino).and_then(range_of));
                     }
@@ -78,6 +80,16 @@ impl Namespace {
         Access { read: self.dirs_read.clone(), changed, discarded }
     }
 
+    /// Returns the access of the entry of a log that ran last. The separation of a file changes no record, but needs the
+    /// exclusive lease as a change does.
+    pub fn entry_access(&self, entry: &LogEntry, outcome: &Outcome) -> Access {
+        if matches!(entry.action, Some(Action::LeaseFile(_))) {
+            self.transaction_access()
+        } else {
+            self.access(outcome)
+        }
+    }
+
     /// Returns the access of the transaction that was planned or checked last. Its records are computed only after the
     /// decision (R18), so everything that it has read counts as changed.
     pub fn transaction_access(&self) -> Access {
@@ -95,12 +107,12 @@ impl Namespace {
     }
 
     pub(crate) fn cached_cover(&self, ino: Ino) -> Option<Ino> {
-        covering_dir(ino, self.cache.peek_inode(ino)?)
+        self.cover_of(ino, self.cache.peek_inode(ino)?)
     }
 
     /// Notes that the result of the running operation depends on an inode.
     pub(crate) fn note_read(&mut self, ino: Ino, inode: &InodeRecord) {
-        if let Some(dir) = covering_dir(ino, inode).filter(|dir| self.dirs_read.last() != Some(dir)) {
+        if let Some(dir) = self.cover_of(ino, inode).filter(|dir| self.dirs_read.last() != Some(dir)) {
             self.dirs_read.push(dir);
         }
     }

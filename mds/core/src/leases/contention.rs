@@ -111,6 +111,11 @@ impl Contention {
         now >= self.no_lease_until.max(self.no_exclusive_until).max(self.locking_until) && !self.has_writers(now)
     }
 
+    /// Returns true if sessions have lately changed locks.
+    pub fn has_locks(&self, now: Duration) -> bool {
+        now < self.locking_until
+    }
+
     /// Returns true if a session has lately waited for its turn.
     fn has_writers(&self, now: Duration) -> bool {
         self.writers.iter().any(|(_, asked)| now < *asked + WRITER_TIME)

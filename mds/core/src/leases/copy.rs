@@ -15,7 +15,7 @@ use pando_proto::mds::{
 use pando_proto::{ClientId, Error, Ino};
 
 use super::index::CoverIndex;
-use super::{Access, MAX_MORE_FILES, MAX_MORE_INODES, covering_dir};
+use super::{Access, MAX_MORE_FILES, MAX_MORE_INODES};
 use crate::api::{BatchId, Change, Context, Fetch, FetchToken, Fetched, Outcome};
 use crate::cache::Slot;
 use crate::cache::names::State as NameState;
@@ -173,7 +173,21 @@ impl LeasedCopy {
         }
     }
 
-    /// Returns the directory whose lease covers an inode, if the copy has the inode.
+    /// Moves a file from the lease on its directory to a lease of its own (R35).
+    pub fn separate_file(&mut self, ino: Ino) {
+        if let Some(dir) = self.covering_dir(ino) {
+            self.covered.remove(dir, ino);
+        }
+        self.covered.insert(ino, ino);
+        self.namespace.separate_file(ino);
+    }
+
+    /// Returns the number of files that the copy has under leases of their own.
+    pub fn separate_count(&self) -> usize {
+        self.namespace.separate_files.len()
+    }
+
+    /// Returns the directory or separate file whose lease covers an inode, if the copy has the inode.
     pub fn covering_dir(&self, ino: Ino) -> Option<Ino> {
         self.namespace.cached_cover(ino)
     }
@@ -261,7 +275,7 @@ impl LeasedCopy {
     fn commit_change(&mut self, mut change: Change, batch: BatchId) {
         change.memory.blocked.clear();
         for (ino, inode) in change.inodes() {
-            let (before, after) = (self.covering_dir(ino), inode.and_then(|inode| covering_dir(ino, inode)));
+            let (before, after) = (self.covering_dir(ino), inode.and_then(|inode| self.namespace.cover_of(ino, inode)));
             if before == after {
                 continue;
             }
@@ -343,8 +357,13 @@ impl LeasedCopy {
     pub fn install(&mut self, dir: Ino, request: &Acquire, grant: Grant) -> Result<(), Error> {
         let is_for_file = request.wanted() == WantedRecords::Unspecified && Ino(request.ino) != dir;
         let last_file = grant.inodes.last().filter(|_| is_for_file).map(|inode| Ino(inode.ino));
+        let is_of_file = grant.lease.is_some_and(|lease| lease.is_of_file);
         for inode in grant.inodes {
             let ino = Ino(inode.ino);
+            // The rank has decided this grant before it ran the entry that separates the file.
+            if !is_of_file && self.namespace.is_separate(ino) {
+                continue;
+            }
             // Another session may have moved the file here from a directory whose lease has ended.
             let is_outdated = self.covering_dir(ino).is_some_and(|before| self.suspended.contains(&before));
             if is_outdated || self.namespace.cache.peek(ino).is_none_or(|node| matches!(node.inode, Slot::Unknown)) {
@@ -352,6 +371,9 @@ impl LeasedCopy {
                 self.namespace.cache.remove_inode(ino);
                 self.install_records(Fetched::Record(Key::Inode(ino), Some(inode.record)))?;
                 self.covered.insert(dir, ino);
+                if is_of_file {
+                    self.namespace.separate_file(ino);
+                }
             }
         }
         if let Some((ino, inode)) = last_file.and_then(|ino| Some((ino, self.namespace.cache.peek_inode(ino)?))) {
@@ -365,7 +387,7 @@ impl LeasedCopy {
         let (ino, after, end) = (Ino(request.ino), request.name.clone(), grant.end);
         let mut names = grant.names.into_iter().map(|entry| (entry.name, entry.record));
         self.install_records(match request.wanted() {
-            _ if self.covering_dir(ino).is_none() => return Ok(()),
+            _ if self.covering_dir(ino) != Some(dir) => return Ok(()),
             WantedRecords::Unspecified if !end => return Ok(()),
             WantedRecords::Body => Fetched::Record(Key::Body(ino), grant.body),
             WantedRecords::Name => Fetched::Record(Key::Dentry(ino, after), names.next().map(|(_, record)| record)),
@@ -389,6 +411,7 @@ impl LeasedCopy {
         for ino in self.covered.take(dir) {
             self.forget_inode(dir, ino);
         }
+        self.namespace.separate_files.remove(&dir);
     }
 
     fn forget_inode(&mut self, dir: Ino, ino: Ino) {

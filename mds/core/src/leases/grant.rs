@@ -1,5 +1,7 @@
 //! Records that a client gets with a lease (R28).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use pando_proto::mds::{Acquire, DirectoryLease, FileKind, Grant, LeasedInode, LeasedName, WantedRecords};
 use pando_proto::{Errno, Ino, MAX_NAME_BYTES, ShardId};
@@ -31,6 +33,9 @@ const TINY_DIRECTORY: usize = 64;
 pub enum Offer {
     /// These records are not in memory: fetch and install them, then ask again.
     Missing(SmallVec<Fetch, 2>),
+    /// Other sessions write or run these files in this directory. They have to be separated before it gets an exclusive
+    /// lease (R34, R89).
+    InUse(Ino, Vec<Ino>),
     /// The answer if no other lease conflicts. The answer leaves when the batches are durable (I2).
     Ready(Grant, Reads),
 }
@@ -40,14 +45,17 @@ impl Namespace {
     /// error from the ordinary request that it sends instead.
     pub fn offer(&mut self, request: &Acquire, ctx: &Context) -> Offer {
         let mut view = View::new(self, ctx);
-        let grant = collect(&mut view, request);
+        let grant = collect(&mut view, request).and_then(|grant| Ok((files_in_the_way(&mut view, &grant)?, grant)));
         if matches!(grant, Err(Interrupt::Missing)) {
             view.count_misses();
             return Offer::Missing(view.missing);
         }
         view.ns.cache.counters += view.lookups;
         view.forget_foreign();
-        Offer::Ready(grant.unwrap_or_default(), view.reads)
+        match grant.unwrap_or_default() {
+            (files, Grant { lease: Some(lease), .. }) if !files.is_empty() => Offer::InUse(Ino(lease.dir), files),
+            (_, grant) => Offer::Ready(grant, view.reads),
+        }
     }
 }
 
@@ -75,18 +83,21 @@ fn collect(view: &mut View<'_>, request: &Acquire) -> OpResult<Grant> {
     check_whole(&inode)?;
     // The end of a spill changes the inode without a recall.
     check_writable(view, ino)?;
-    if request.exclusive {
-        check_no_other_writer(view, dir)?;
+    let is_of_file = view.ns.is_separate(ino) && !is_dir(&inode);
+    if is_of_file && request.exclusive && view.ns.is_used_by_other(view.ctx.client, ino) {
+        return Err(Errno::EBUSY.into());
     }
     let (inline_limit, spread_levels) = (view.inline_limit(dir)?, spread_levels(view, dir)?);
+    let leased = if is_of_file { ino } else { dir };
+    let exclusive = request.exclusive;
     let mut grant = Grant {
-        lease: Some(DirectoryLease { dir: dir.0, exclusive: request.exclusive, inline_limit, spread_levels }),
+        lease: Some(DirectoryLease { dir: leased.0, exclusive, inline_limit, spread_levels, is_of_file }),
         inodes: vec![LeasedInode { ino: ino.0, record: leased_record(&inode) }],
         ..Grant::default()
     };
     let wanted = add_wanted(view, request, &inode, &mut grant);
     // All missing records are fetched in one round.
-    if matches!(wanted, Ok(()) | Err(Interrupt::Missing)) {
+    if !is_of_file && matches!(wanted, Ok(()) | Err(Interrupt::Missing)) {
         // A shard that is away must not delay the files of another one.
         let more = request.more_files.iter().take(MAX_MORE_INODES).map(|more| Ino(*more));
         let more = more.filter(|more| more.shard() == ino.shard());
@@ -122,20 +133,20 @@ fn add_more_bodies(view: &mut View<'_>, dir: Ino, shard: ShardId, files: impl It
     }
 }
 
-/// Refuses an exclusive lease while another session may write objects of a file in the directory (R34), or runs one
-/// (R89).
-fn check_no_other_writer(view: &mut View<'_>, dir: Ino) -> OpResult<()> {
+/// Returns the files that an exclusive lease on a directory would cover, although another session may write their objects
+/// (R34), or runs them (R89).
+fn files_in_the_way(view: &mut View<'_>, grant: &Grant) -> OpResult<Vec<Ino>> {
+    let Some(lease) = grant.lease.filter(|lease| lease.exclusive && !lease.is_of_file) else { return Ok(Vec::new()) };
     let reads = view.reads.clone();
-    let handles = &view.ns.handles;
-    let programs = handles.run_by_others(view.ctx.client);
-    for ino in handles.granted_to_others(view.ctx.client).into_iter().chain(programs) {
-        if view.try_inode(ino).is_ok_and(|inode| inode.is_some_and(|inode| covering_dir(ino, &inode) == Some(dir))) {
-            return Err(Errno::EBUSY.into());
-        }
-    }
+    let mut files = view.ns.handles.granted_to_others(view.ctx.client);
+    files.extend(view.ns.handles.run_by_others(view.ctx.client));
+    files.retain(|&ino| {
+        let is_in_dir = |inode: Arc<Inode>| covering_dir(ino, &inode) == Some(Ino(lease.dir));
+        !view.ns.is_separate(ino) && view.try_inode(ino).is_ok_and(|inode| inode.is_some_and(is_in_dir))
+    });
     // The grant reveals nothing of these files.
     view.reads = reads;
-    if view.missing.is_empty() { Ok(()) } else { Err(Interrupt::Missing) }
+    if view.missing.is_empty() { Ok(files) } else { Err(Interrupt::Missing) }
 }
 
 fn add_wanted(view: &mut View<'_>, request: &Acquire, inode: &Inode, grant: &mut Grant) -> OpResult<()> {
@@ -199,7 +210,7 @@ fn files_in(entries: &[(Bytes, Dentry)]) -> impl Iterator<Item = Ino> {
 fn add_inodes(view: &mut View<'_>, dir: Ino, files: impl Iterator<Item = Ino>, grant: &mut Grant) -> OpResult<()> {
     let mut bytes = 0;
     for ino in files {
-        if view.ns.is_blocked(ino) || bytes >= MAX_INODE_BYTES {
+        if view.ns.is_blocked(ino) || view.ns.is_separate(ino) || bytes >= MAX_INODE_BYTES {
             continue;
         }
         let Ok(Some(inode)) = view.try_inode(ino) else { continue };

@@ -176,6 +176,11 @@ impl Journals {
         }
     }
 
+    /// Records that the leases on a directory do not cover a file any more.
+    pub(super) fn record_departure(&mut self, dir: Ino, file: Ino) {
+        self.push(dir, || Changed::File(file));
+    }
+
     fn push(&mut self, dir: Ino, change: impl FnOnce() -> Changed) {
         let Some(journal) = self.by_dir.get_mut(&dir) else { return };
         let change = change();

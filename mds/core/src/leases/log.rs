@@ -36,7 +36,8 @@ impl Context {
 
 impl Namespace {
     /// Decides an entry of a log, as [`apply`](Self::apply) decides an operation. The result of `get_placement` is that
-    /// of a stat. `take_inos` needs [`take_inos`](Self::take_inos) in addition.
+    /// of a stat. `take_inos` needs [`take_inos`](Self::take_inos) in addition, and `lease_file` needs
+    /// [`separate_file`](Self::separate_file).
     pub fn apply_entry(&mut self, entry: &LogEntry, ctx: &Context) -> Outcome {
         match &entry.action {
             Some(Action::Operation(operation)) if entry.later_changes.is_empty() && is_loggable(operation) => {
@@ -72,6 +73,7 @@ fn run(view: &mut View<'_>, entry: &LogEntry) -> Outcome {
         Some(Action::ObjectsWritten(request)) => report_objects(view, request),
         Some(Action::GetPlacement(ino)) => get_placement(view, Ino(*ino), &mut reply),
         Some(Action::TakeInos(shard)) => check_inos(view, *shard),
+        Some(Action::LeaseFile(ino)) => named_file(view, Ino(*ino)).map(drop),
         Some(Action::Operation(_)) | None => Err(invalid("a log cannot contain this kind of entry")),
     };
     let step = step.and_then(|()| view.locate_linked());
@@ -133,11 +135,16 @@ fn get_placement(view: &mut View<'_>, ino: Ino, reply: &mut StatResponse) -> OpR
     Ok(())
 }
 
-fn writable_file(view: &mut View<'_>, ino: Ino) -> OpResult<Inode> {
+fn named_file(view: &mut View<'_>, ino: Ino) -> OpResult<Arc<Inode>> {
     let inode = own_inode(view, ino)?;
     if !is_file(&inode) || inode.dead {
         return Err(invalid("a log writes only to regular files that have a name"));
     }
+    Ok(inode)
+}
+
+fn writable_file(view: &mut View<'_>, ino: Ino) -> OpResult<Inode> {
+    let inode = named_file(view, ino)?;
     check_writable(view, ino)?;
     Ok((*inode).clone())
 }

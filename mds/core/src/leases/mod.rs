@@ -3,6 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `access` | the directories whose leases concern an operation |
+//! | `separate` | the open files that have leases of their own |
 //! | `table` | the leases that a rank has granted |
 //! | `contention` | turns and delays for directories that several sessions need |
 //! | `grant` | the records that a client gets with a lease |
@@ -20,11 +21,13 @@ mod index;
 mod journal;
 mod log;
 mod log_inos;
+mod separate;
 mod table;
 
 use std::time::Duration;
 
-pub use access::{Access, covering_dir};
+pub use access::Access;
+use access::covering_dir;
 pub use copy::{LeasedCopy, acquire_for};
 pub use grant::Offer;
 pub use journal::Journals;

@@ -96,6 +96,18 @@ impl LeaseTable {
         (self.has(client, dir, exclusive) || !self.contended.contains_key(&dir)) && !self.on(dir).any(is_in_the_way)
     }
 
+    /// Returns true if sessions have lately needed the directory at the same time.
+    pub fn is_contended(&self, dir: Ino) -> bool {
+        self.contended.contains_key(&dir)
+    }
+
+    /// Returns true if a separate file needs no leases of its own any more: nobody has one, or competes for one. Sessions
+    /// that take turns under file locks also create journals beside the file, so one lease for both serves them better.
+    pub fn may_rejoin(&self, file: Ino, now: Duration) -> bool {
+        self.on(file).next().is_none()
+            && self.contended.get(&file).is_none_or(|it| it.is_over(now) || it.has_locks(now))
+    }
+
     /// Returns the directories on which a session has leases.
     pub fn dirs_of(&self, holder: ClientId) -> impl Iterator<Item = Ino> {
         self.by_holder.range((holder, false)..=(holder, true)).flat_map(|(_, dirs)| dirs).copied()
@@ -162,8 +174,8 @@ impl LeaseTable {
         }
     }
 
-    /// Adds the exclusive lease on a directory that a log has created. The session may have named the directory already
-    /// when it began its stream. Claims of other sessions are false.
+    /// Adds the exclusive lease on a directory that a log has created, or on a file that it has separated. The session
+    /// may have named it already when it began its stream. Claims of other sessions are false.
     pub fn insert_new(&mut self, holder: ClientId, dir: Ino) {
         if !self.has(holder, dir, true) {
             for (other, _) in self.on(dir).collect::<Vec<_>>() {

@@ -4,11 +4,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_cluster_map::ClusterMap;
-use pando_mds_core::api::{Outcome, Reads};
+use pando_cluster_map::{ClusterMap, Feature};
+use pando_mds_core::api::{Change, Outcome, Reads};
 use pando_mds_core::leases::Offer;
+use pando_mds_core::snapshots::is_linked;
+use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{Acquire, Grant, LeasedInode, LockKind, Operation};
+use pando_proto::mds::{Acquire, Grant, LeasedInode, LockKind, LogEntry, Operation};
 use pando_proto::{ClientId, Error, Ino, Reason};
 
 use crate::subtree::actor::Subtree;
@@ -132,7 +134,13 @@ impl Subtree {
         let attach = &message.attach;
         let is_meant = (attach.subtree, attach.subtree_epoch) == (self.own.subtree.0, self.own.epoch.0);
         if is_meant && self.stop_reason.is_none() && self.check_session(message.client).is_ok() {
+            // R36: only after a takeover can the rank have missed that a file was separated. Otherwise the entry follows.
+            let files = if self.leases.awaits_holders() { attach.files.clone() } else { Vec::new() };
+            let client = message.client;
             self.drive_leases(LeaseEvent::Attach(message));
+            for file in files.into_iter().map(Ino).filter(|file| self.leases.table().has(client, *file, true)) {
+                self.namespace.separate_file(file);
+            }
         }
     }
 
@@ -154,11 +162,37 @@ impl Subtree {
         self.load.set_leases(leases, self.leases.recall_count());
         self.namespace.set_lease_bytes(self.leases.bytes());
         self.namespace.journals().forget_old(self.deps.clock.boottime());
+        for file in self.namespace.separate_files().collect::<Vec<_>>() {
+            self.rejoin_if_unused(file);
+        }
+    }
+
+    fn rejoin_if_unused(&mut self, file: Ino) {
+        if self.namespace.is_separate(file) && self.leases.table().may_rejoin(file, self.deps.clock.boottime()) {
+            self.namespace.rejoin_file(file);
+        }
+    }
+
+    /// Carries out what an entry of a log means for leases on single files (R35).
+    pub(super) fn lease_files_of_entry(&mut self, client: ClientId, entry: &LogEntry, change: Option<&Change>) {
+        let mut separated = None;
+        if let Some(Action::LeaseFile(file)) = entry.action {
+            self.namespace.separate_file(Ino(file));
+            self.leases.lease_new_dir(client, Ino(file));
+            separated = Some((Ino(file), self.namespace.cached_inode(Ino(file))));
+        }
+        // R105: a cut has to know each lease under which a file with several names may change.
+        for (ino, inode) in change.into_iter().flat_map(Change::inodes).chain(separated) {
+            if inode.is_some_and(is_linked) && self.namespace.is_separate(ino) {
+                self.cuts.writers.note_linked_dir(ino);
+            }
+        }
     }
 
     /// Sends events, starts jobs for logs, and keeps the timer running. Called at the end of each turn.
     pub(in crate::subtree) fn flush_leases(&mut self) {
-        if !self.leases.has_holders() && self.namespace.journals().bytes() == 0 {
+        if !self.leases.has_holders() && self.namespace.journals().bytes() == 0 && !self.namespace.has_separate_files()
+        {
             return;
         }
         if let Some(interval) = self.leases.start_timer(self.deps.clock.boottime()) {
@@ -204,22 +238,58 @@ impl Subtree {
         if matches!(job.work, Work::Operation(Operation { op: Some(Op::Lock(_)) })) {
             self.leases.note_locks(&self.namespace.access(outcome), self.deps.clock.boottime());
         }
-        if self.leases.is_empty() || !is_ordinary || matches!(outcome, Outcome::Missing(_)) {
+        if !self.leases.has_holders() || !is_ordinary || matches!(outcome, Outcome::Missing(_)) {
             return None;
         }
-        let mut access = self.namespace.access(outcome);
-        if job.reports_size() {
-            // A report that is ignored changes nothing, but its client needs time to write again (R34).
-            access.changed.append(&mut access.read);
+        if !self.leases.is_empty() {
+            let mut access = self.namespace.access(outcome);
+            if job.reports_size() {
+                // A report that is ignored changes nothing, but its client needs time to write again (R34).
+                access.changed.append(&mut access.read);
+            }
+            if let Some(dir) = self.leases.recall_for(job.client, &access, self.deps.clock.boottime()) {
+                return Some(dir);
+            }
         }
-        self.leases.recall_for(job.client, &access, self.deps.clock.boottime())
+        // R34: the directories have no leases now. The further writes of these handles shall not recall the next ones. A
+        // cache of release 0.6 keeps its file in the directory, because it could not buffer its writes otherwise.
+        for (file, dir) in self.namespace.changed_open_files(outcome) {
+            if self.leases.table().is_contended(dir)
+                && self.view.map.supports(Feature::FileLeases)
+                && !self.leases.refuses_file_leases(job.client)
+            {
+                self.namespace.separate_file(file);
+            }
+        }
+        None
+    }
+
+    /// Separates the files that keep a directory from an exclusive lease, and runs the request again (R34, R89).
+    fn separate_for(&mut self, job: Job, dir: Ino, files: Vec<Ino>) -> Option<(Job, Outcome)> {
+        let may_recall = matches!(&job.work, Work::Acquire(_, request) if !request.is_guess)
+            && job.permit.as_ref().is_none_or(|permit| permit.allows_lease(true))
+            // R61: this holder could decline its own recall again and again.
+            && !self.leases.table().has(job.client, dir, true);
+        if !may_recall || !self.view.map.supports(Feature::FileLeases) {
+            self.deny_lease(job);
+        } else if self.leases.recall_directory(job.client, dir, self.deps.clock.boottime()) {
+            self.wait_for(WaitFor::Recall(dir), job);
+        } else {
+            for file in files {
+                self.namespace.separate_file(file);
+            }
+            return self.run_acquire(job);
+        }
+        None
     }
 
     /// Runs a request for a lease. Returns the job if records are missing.
     pub(in crate::subtree) fn run_acquire(&mut self, job: Job) -> Option<(Job, Outcome)> {
         let Work::Acquire(stream, request) = &job.work else { return None };
         let client = job.client;
+        self.rejoin_if_unused(Ino(request.ino));
         let (mut grant, mut reads) = match self.namespace.offer(request, &self.context(&job)) {
+            Offer::InUse(dir, files) => return self.separate_for(job, dir, files),
             Offer::Missing(fetches) => return Some((job, Outcome::Missing(fetches))),
             Offer::Ready(grant, reads) => (grant, reads),
         };
@@ -230,7 +300,11 @@ impl Subtree {
         let is_forbidden = job.permit.as_ref().is_some_and(|permit| !permit.allows_lease(lease.exclusive));
         let dir = Ino(lease.dir);
         let is_held = self.cuts.holds_grant(dir, &grant.inodes, &self.namespace);
-        if is_forbidden || is_held {
+        let is_unwanted = lease.is_of_file && (request.is_guess || self.leases.refuses_file_leases(client));
+        // R34: after a takeover, an exclusive lease may be older than the rank's knowledge of another session's handle.
+        let is_in_use = self.leases.table().has(client, dir, true)
+            && grant.inodes.iter().any(|inode| self.namespace.is_used_by_other(client, Ino(inode.ino)));
+        if is_forbidden || is_held || is_unwanted || is_in_use {
             self.deny_lease(job);
             return None;
         }

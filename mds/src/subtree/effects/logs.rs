@@ -54,7 +54,7 @@ impl Subtree {
             ..Context::of_entry(client, entry)
         };
         let outcome = self.namespace.apply_entry(entry, &context);
-        let access = self.namespace.access(&outcome);
+        let access = self.namespace.entry_access(entry, &outcome);
         let changes_locks = matches!(&entry.action, Some(Action::Operation(Operation { op: Some(Op::Lock(_)) })));
         let checked = self.leases.check_entry(client, &outcome, &access);
         self.leases.note_entry(&access);
@@ -128,6 +128,7 @@ impl Subtree {
             answer.token = self.view.signed_token(&self.namespace, permit, ino, change.as_ref(), true);
             self.cuts.writers.note_token(client, ino, self.view.map.epoch, &self.namespace);
         }
+        self.lease_files_of_entry(client, &entry, change.as_ref());
         match (entry.action, reply, change) {
             (Some(Action::TakeInos(shard)), Some(_), _) => {
                 let shard = ShardId(shard as u16);

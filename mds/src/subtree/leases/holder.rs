@@ -18,6 +18,8 @@ use crate::trace::Stopwatch;
 pub(super) struct Holder {
     /// The number of the newest stream.
     pub stream: u64,
+    /// The client knows leases on single files (R28).
+    pub takes_file_leases: bool,
     /// The stream to the client. `None` after it has ended.
     pub events: Option<mpsc::Sender<Result<LeaseEvent, Status>>>,
     /// A rank that stops keeps its own lease until all guards are dropped (R32).

@@ -34,6 +34,13 @@ impl Leases {
         self.recall_conflicts(requester, &conflicts, access.discarded, now)
     }
 
+    /// Recalls all leases on a directory, without a pause for new ones afterwards. Returns false if it has none.
+    pub fn recall_directory(&mut self, requester: ClientId, dir: Ino, now: Duration) -> bool {
+        let holders = self.table.holders_of(dir);
+        let conflicts: Vec<_> = holders.map(|holder| Conflict { dir, holder, keeps_shared: false }).collect();
+        self.recall_conflicts(requester, &conflicts, None, now).is_some()
+    }
+
     pub(super) fn recall_conflicts(
         &mut self,
         requester: ClientId,

@@ -38,6 +38,7 @@ impl Leases {
             return;
         }
         holder.stream = attach.stream;
+        holder.takes_file_leases = attach.takes_file_leases;
         holder.events = Some(events);
         holder.stop_guard = Some(stop_guard);
         holder.outbox.clear();

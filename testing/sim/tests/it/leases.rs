@@ -11,6 +11,7 @@ mod disk;
 mod exclusive;
 mod far;
 mod fence;
+mod files;
 mod hostile;
 mod kept;
 mod locks;

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use pando_sim::cluster::{Outcome, Plan, run};
-use pando_sim::mount_load::{LOCAL_CALLS, LOSSES};
+use pando_sim::mount_load::{CALLS_WITH_FILE_LEASES, LOCAL_CALLS, LOSSES};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -63,6 +63,8 @@ struct Sum {
     bereft: u64,
     /// Number of calls that mounts have answered without the cluster.
     local: u64,
+    /// Number of calls of mounts that had a lease on a single file.
+    apart: u64,
     /// Number of times that a mount has reported lost changes.
     losses: u64,
     /// Number of snapshots that were compared with the states of their writer.
@@ -81,16 +83,30 @@ impl Sum {
             across: outcome.across(),
             bereft: u64::from(outcome.died_with_open_orphan),
             local: outcome.count(LOCAL_CALLS),
+            apart: outcome.count(CALLS_WITH_FILE_LEASES),
             losses: outcome.count(LOSSES),
             cuts: outcome.count(pando_sim::snapshot_load::CHECKED),
         }
     }
 
     fn say(&self) -> String {
-        let Self { runs, operations, faults, histories, undecided, seconds, across, bereft, local, losses, cuts } =
-            self;
+        let Self {
+            runs,
+            operations,
+            faults,
+            histories,
+            undecided,
+            seconds,
+            across,
+            bereft,
+            local,
+            apart,
+            losses,
+            cuts,
+        } = self;
         format!(
-            "{SAID} {runs} {operations} {faults} {histories} {undecided} {seconds} {across} {bereft} {local} {losses} {cuts}"
+            "{SAID} {runs} {operations} {faults} {histories} {undecided} {seconds} {across} {bereft} {local} {apart} \
+             {losses} {cuts}"
         )
     }
 
@@ -98,12 +114,25 @@ impl Sum {
     fn heard(text: &str) -> Option<Self> {
         let line = text.lines().find_map(|line| line.strip_prefix(SAID))?;
         let figures: Vec<u64> = line.split_whitespace().map_while(|figure| figure.parse().ok()).collect();
-        let &[runs, operations, faults, histories, undecided, seconds, across, bereft, local, losses, cuts] =
+        let &[runs, operations, faults, histories, undecided, seconds, across, bereft, local, apart, losses, cuts] =
             figures.as_slice()
         else {
             return None;
         };
-        Some(Self { runs, operations, faults, histories, undecided, seconds, across, bereft, local, losses, cuts })
+        Some(Self {
+            runs,
+            operations,
+            faults,
+            histories,
+            undecided,
+            seconds,
+            across,
+            bereft,
+            local,
+            apart,
+            losses,
+            cuts,
+        })
     }
 
     fn add(&mut self, other: &Self) {
@@ -116,6 +145,7 @@ impl Sum {
         self.across += other.across;
         self.bereft += other.bereft;
         self.local += other.local;
+        self.apart += other.apart;
         self.losses += other.losses;
         self.cuts += other.cuts;
     }
@@ -136,10 +166,12 @@ fn every_seed_shows_all_mounts_the_same_state() {
         ..=SEEDS_WITH_MOUNTS => Plan { steps: 20, ..Plan::with_mounts(seed) },
         _ => Plan::with_mounts(seed),
     };
-    let Sum { runs, local, losses, .. } =
+    let Sum { runs, local, apart, losses, .. } =
         run_seeds("every_seed_shows_all_mounts_the_same_state", plan, SEEDS_WITH_MOUNTS);
     println!("{local} calls did not wait for the cluster; mounts have reported {losses} losses");
     assert!(local >= runs * LEAST_LOCAL_CALLS, "R37: the mounts have hardly used their leases");
+    println!("{apart} calls were made with a lease on a single file");
+    assert!(apart >= runs, "R28: the mounts have hardly had leases on single files");
 }
 
 #[test]

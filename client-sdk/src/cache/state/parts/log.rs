@@ -192,11 +192,15 @@ impl Log {
         self.barriers.iter().any(|barrier| barrier.ino == ino)
     }
 
-    /// Returns true if a report about the data of a file is not released yet. A report may leave the inode as it is.
+    /// Returns true if a report about the data of a file, or its separation, is not released yet. These entries may leave
+    /// the inode as it is.
     pub fn holds_report_of(&self, ino: Ino) -> bool {
         let mut waiting = self.held.iter().chain(self.barriers.iter().flat_map(|barrier| &barrier.reports));
-        waiting
-            .any(|entry| matches!(&entry.message.action, Some(Action::ObjectsWritten(report)) if report.ino == ino.0))
+        waiting.any(|entry| match &entry.message.action {
+            Some(Action::ObjectsWritten(report)) => report.ino == ino.0,
+            Some(Action::LeaseFile(file)) => *file == ino.0,
+            _ => false,
+        })
     }
 
     /// Returns true if a held entry changes the attributes of an inode.

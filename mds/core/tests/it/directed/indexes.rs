@@ -54,6 +54,7 @@ impl Shell {
         loop {
             match self.ns.offer(&request, &self.context) {
                 Offer::Missing(fetches) => self.fetch(&fetches),
+                Offer::InUse(..) => panic!("no file is open"),
                 Offer::Ready(grant, _) => {
                     let records = grant.inodes.iter().map(|inode| decode_record(&inode.record).unwrap());
                     return records.map(|inode| InodeRecord { stamp: 0, ..inode }).collect();

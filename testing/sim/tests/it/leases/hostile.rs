@@ -24,6 +24,7 @@ async fn refusal(world: &World, stream: u64, exclusive: Vec<u64>, dir: u64, op: 
         position: 0,
         exclusive,
         takes_turns: true,
+        ..Attach::default()
     }));
     let channel = pando_rpc::channel(&world.cluster.env().net, map.owner(world.subtree).unwrap().1).unwrap();
     let outgoing = futures_util::stream::poll_fn(move |context| queue.poll_recv(context));

@@ -45,6 +45,12 @@ pub fn run_script(script: &str) {
 }
 
 #[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r35_own_files_in_one_directory_cost_as_little_as_in_four() {
+    run_script(include_str!("mount_scripts/r35_own_files_in_one_directory_cost_as_little_as_in_four.sh"));
+}
+
+#[test]
 fn r44_writes_agree_with_a_shared_mapping() {
     run_script("start_cluster; start_mount a; ./syscalls mapping a/file");
 }

@@ -88,7 +88,7 @@ pub(super) fn only_inode_of(message: &LogEntry) -> Option<Ino> {
     match message.action.as_ref()? {
         Action::StoreBody(request) => Some(Ino(request.ino)),
         Action::ObjectsWritten(report) => Some(Ino(report.ino)),
-        Action::GetPlacement(ino) => Some(Ino(*ino)),
+        Action::GetPlacement(ino) | Action::LeaseFile(ino) => Some(Ino(*ino)),
         _ if parent_of(message).is_some() => Some(Ino(message.new_ino)),
         _ => subject_of(message),
     }
