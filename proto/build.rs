@@ -87,6 +87,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .message_attribute(".pando.mon.v1.Snapshot", "#[derive(Eq)]")
         .message_attribute(".pando.mds.v1.Expiry", "#[derive(Eq)]")
         .message_attribute(".pando.mon.v1.TrashHistory", "#[derive(Eq)]")
+        .btree_map(".pando.mds.v1.RenewStreamsResponse.renewed")
         .btree_map(".pando.mon.v1.Snapshots.schedules")
         .btree_map(".pando.mon.v1.Snapshots.schedule_states")
         .btree_map(".pando.mds.v1.HoldingsRecord.by_snapshot")

@@ -35,6 +35,8 @@ pub(crate) struct RankActivity {
     move_pauses: Histogram,
     pub failed_moves: Counter,
     pub recalls: Counter,
+    pub renewals: Counter,
+    pub map_wakeups: Counter,
     /// The waits of the requests in all earlier reports.
     reported_waits: WaitTimes,
     leases: BTreeMap<SubtreeId, LeaseUse>,
@@ -56,6 +58,8 @@ impl RankActivity {
             move_pauses: metrics.histogram("move_pause_seconds", "Pause of a subtree that has moved to another rank."),
             failed_moves: metrics.counter("failed_moves_total", "Moves that the rank has given up."),
             recalls: metrics.counter("recalls_total", "Recalls of leases."),
+            renewals: metrics.counter("renewals_total", "Requests that renew the leases of one or more subtrees."),
+            map_wakeups: metrics.counter("map_wakeups_total", "Subtrees that a new cluster map has woken."),
             reported_waits: WaitTimes::default(),
             leases: BTreeMap::new(),
             meter: WorkMeter::new(&metrics, now),

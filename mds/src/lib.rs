@@ -6,11 +6,13 @@
 //! | `services` | the stream of a session, unary methods, methods for administrators and other ranks |
 //! | `supervisor` | one task per subtree, which opens, splits, merges and moves it (R11, R12); hints of the balancer |
 //! | `registry`, `pending_requests` | the actors that run, and requests that wait for one |
+//! | `wakeups` | the choice of the actors that a new map wakes (R70) |
 //! | `subtree` | the actor that owns a subtree |
 //! | `background`, `sweep` | the driver and the status of background jobs; the jobs that free trashes and snapshots |
 //! | `takeover` | reads the state of a subtree from the pool (R3, R5) |
 //! | `imported_caches` | caches that other ranks send for a move |
 //! | `ownership`, `command`, `results`, `deps` | shared definitions |
+//! | `lease_time` | the time of a client's leases, which one call extends for all subtrees (R31) |
 //! | `session`, `dedup` | sessions of clients; requests that have run (R9) |
 //! | [`load`], `memory`, `topology` | load reports, the budget of all caches, which subtree is where |
 //! | `room`, `full_pgs` | the free space of the disks, placement groups without space |
@@ -39,6 +41,7 @@ mod deps;
 mod excerpts;
 mod full_pgs;
 mod imported_caches;
+mod lease_time;
 pub mod load;
 mod make_room;
 mod memory;
@@ -60,6 +63,7 @@ mod sweep;
 mod takeover;
 mod topology;
 mod trace;
+mod wakeups;
 
 pub use config::Config;
 pub use deps::RankDeps;

@@ -271,7 +271,7 @@ async fn serve_with_registry(
     let routes = pando_rpc::standard_routes("pando.mds.v1").await;
     let routes = routes
         .add_service(client_stream::service(&registry))
-        .add_service(lease_stream::service(&registry))
+        .add_service(lease_stream::service(&registry, &deps))
         .add_service(InterceptedService::new(unary::service(&registry), client_stream::check_cluster(&registry)))
         .add_service(InterceptedService::new(admin::service(&registry), client_stream::check_cluster(&registry)))
         .add_service(InterceptedService::new(

@@ -33,6 +33,7 @@ use crate::subtree::{ActorDeps, CheckBudget, Launch, MapChanged, Stop, Subtree};
 use crate::sweep::Sweep;
 use crate::takeover::take_over;
 use crate::topology::TopologyCache;
+use crate::wakeups::Wakeups;
 use context::RankContext;
 use ownership_change::{OwnershipChange, merge, millis, move_subtree, split, wanted_move};
 use takeover_limiter::{PERMIT_TIMEOUT, TakeoverLimiter};
@@ -79,6 +80,10 @@ pub(crate) async fn run_supervisors(
         tokio::join!(biased; full_pgs::watch(records), watching_room, sweep.run(&indexes));
     };
     tokio::pin!(watching_space);
+    let wakeups = Rc::new(Wakeups::new(deps.map.current()));
+    // The task ends with this function.
+    let mut waking = JoinSet::new();
+    waking.spawn_local(Rc::clone(&wakeups).follow(deps.map.clone()));
     let actors = Rc::new(ActorDeps {
         rank: deps.rank,
         incarnation: deps.incarnation,
@@ -86,6 +91,7 @@ pub(crate) async fn run_supervisors(
         clock: Arc::clone(&registry.clock),
         lease: Arc::clone(&deps.lease),
         maps: deps.map.clone(),
+        wakeups,
         indexes: Rc::clone(&indexes),
         memory,
         scheduler: crate::subtree::Scheduler::default(),
@@ -111,13 +117,18 @@ pub(crate) async fn run_supervisors(
     let mut map = context.deps.map.clone();
     let mut supervisors = JoinSet::new();
     let mut owned = BTreeSet::new();
+    // The map of the last round, if only a newer map has begun this one.
+    let mut searched: Option<Arc<ClusterMap>> = None;
     loop {
         let current = map.current();
         // Another thread may ask for the stop at any time. With a second look below, nothing would wait for that request.
         let is_stopping = context.registry.shutdown.is_stopping();
         if !is_stopping {
             let ownership_of = |subtree: &SubtreeId| ownership(&current, *subtree, deps.rank, deps.incarnation);
-            for Ownership { subtree, root, .. } in current.subtrees.keys().filter_map(ownership_of) {
+            let searched = searched.take().filter(|searched| searched.ranks == current.ranks);
+            let known = searched.map(|searched| searched.subtrees.clone()).unwrap_or_default();
+            let changed = current.subtrees.changed_since(&known).map(|(subtree, _)| subtree);
+            for Ownership { subtree, root, .. } in changed.filter_map(ownership_of) {
                 if context.warm_caches.is_expected(root) || !owned.insert(subtree) {
                     continue;
                 }
@@ -137,7 +148,7 @@ pub(crate) async fn run_supervisors(
             return;
         }
         tokio::select! {
-            _ = map.changed() => {}
+            _ = map.changed() => searched = Some(current),
             () = context.warm_caches.changed() => {}
             () = &mut watching_space => {}
             Some(first) = supervisors.join_next() => {
@@ -277,8 +288,8 @@ impl SubtreeSupervisor {
         };
         self.context.settled_merges.borrow_mut().extend(&opened.settled);
         let imported = registry.imports.take(own.subtree, &map);
-        let own_cache = self.warm.take().filter(|warm| warm.epoch == own.epoch).map(|warm| warm.namespace);
-        let warm = own_cache.or(imported);
+        let own_cache = self.warm.take().filter(|warm| warm.epoch == own.epoch);
+        let (warm, open_files) = own_cache.map(|warm| (warm.namespace, Some(warm.open_files))).or(imported).unzip();
         tracing::info!(
             subtree = %own.subtree, epoch = %own.epoch, shards = opened.shards, warm = warm.is_some(),
             fences_ms = millis(opened.timings.fences), reading_ms = millis(opened.timings.reading),
@@ -286,7 +297,7 @@ impl SubtreeSupervisor {
         );
         let (control, commands) = mpsc::channel(MAX_PENDING_COMMANDS);
         // The takeover knew the sessions of this map (R19). Newer maps follow at once, and this one is freed then.
-        let launch = Launch { own, map, opened, warm, control: control.clone() };
+        let launch = Launch { own, map, opened, warm, open_files: open_files.flatten(), control: control.clone() };
         let (address, ended) = Subtree::launch(Rc::clone(&self.context.actors), launch);
         registry.serve(own.subtree, Some(SubtreeHandle { address: address.clone(), control }));
         let ended = self.supervise(own, &address, ended, commands).await;
@@ -308,7 +319,7 @@ impl SubtreeSupervisor {
         }
     }
 
-    /// Sends maps to the actor and runs changes of ownership, until the actor ends. An error means that the actor
+    /// Sends the actor the maps that concern it, and runs changes of ownership, until the actor ends. An error means that the actor
     /// has panicked.
     async fn supervise(
         &mut self,
@@ -317,7 +328,8 @@ impl SubtreeSupervisor {
         mut ended: oneshot::Receiver<()>,
         mut commands: mpsc::Receiver<SubtreeCommand>,
     ) -> Result<(), oneshot::error::RecvError> {
-        let mut map = self.context.deps.map.clone();
+        let map = self.context.deps.map.clone();
+        let alarm = self.context.actors.wakeups.subscribe(own.subtree);
         let mut running: Option<RunningChange> = None;
         let mut tried_move = 0;
         loop {
@@ -337,7 +349,7 @@ impl SubtreeSupervisor {
             }
             let _ = address.send(MapChanged(current)).await;
             tokio::select! {
-                _ = map.changed() => {}
+                () = alarm.rings() => self.context.deps.loads.activity.lock().map_wakeups.inc(),
                 () = self.context.registry.shutdown.stopped() => {}
                 result = &mut ended => {
                     self.finish_change(running).await;

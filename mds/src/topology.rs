@@ -81,12 +81,10 @@ impl Topology {
 
 /// Returns true if two maps have the same subtrees with the same roots, parents, inherited limits and standings.
 fn is_same_topology(one: &ClusterMap, other: &ClusterMap) -> bool {
-    one.subtrees.len() == other.subtrees.len()
-        && one.subtrees.iter().zip(&other.subtrees).all(|((one_id, one), (other_id, other))| {
-            let place = |subtree: &Subtree| (subtree.root, subtree.parent, subtree.parent_dir);
-            let inherited = |subtree: &Subtree| (subtree.inherited_limit, subtree.standing);
-            one_id == other_id && place(one) == place(other) && inherited(one) == inherited(other)
-        })
+    let place = |subtree: &Subtree| (subtree.root, subtree.parent, subtree.parent_dir);
+    let shape = |subtree: &Subtree| (place(subtree), subtree.inherited_limit, subtree.standing);
+    let mut differing = one.subtrees.differing_keys(&other.subtrees);
+    differing.all(|id| one.subtrees.get(id).map(shape) == other.subtrees.get(id).map(shape))
 }
 
 #[cfg(test)]

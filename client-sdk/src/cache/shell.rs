@@ -5,6 +5,7 @@
 //! | `lifecycle.rs`, `inode.rs`, `file.rs`, `sharing.rs` | the calls |
 //! | `operations.rs`, `read_retry.rs` | an operation runs on the copy, or goes to the rank |
 //! | `attach.rs` | the task that keeps a lease stream to the owner of one subtree |
+//! | `renewals.rs` | the task that renews the leases of all streams |
 //! | `recall.rs` | the tasks that answer recalls, and end turns |
 //! | `write_back.rs`, `sync.rs` | the task that writes data to objects; calls wait until changes are durable |
 //! | `claim.rs`, `programs.rs` | files that are mapped for writing, or run as programs |
@@ -23,6 +24,7 @@ mod operations;
 mod programs;
 mod read_retry;
 mod recall;
+mod renewals;
 mod scratch;
 mod sharing;
 mod succession;

@@ -37,7 +37,7 @@ pub(crate) fn root_epoch(deps: &RankDeps, map: &ClusterMap) -> Option<Epoch> {
 
 /// Runs a job whenever it is needed and this process owns the root subtree. Never returns.
 pub(crate) async fn drive<J: ClusterJob>(deps: &RankDeps, new_job: impl Fn() -> J) {
-    let is_active = |map: &ClusterMap| J::is_needed(map) && root_epoch(deps, map).is_some();
+    let is_active = |map: &ClusterMap| root_epoch(deps, map).is_some() && J::is_needed(map);
     let mut maps = deps.map.clone();
     loop {
         while !is_active(&maps.current()) {

@@ -212,14 +212,8 @@ impl SubtreeService for Subtrees {
     }
 
     async fn await_map(&self, request: Request<AwaitMapRequest>) -> Result<Response<AwaitMapResponse>, Status> {
-        let map = self.0.map.wait_for(Epoch(request.into_inner().map_epoch), MAP_WAIT).await?;
-        // R16: the actors have to know the map, because they answer the clients.
-        let notify = |handle: SubtreeHandle| handle.address.send(MapChanged(Arc::clone(&map)));
-        // The map is sent to all actors at once, because each answer can take a full round of the busy scheduler.
-        let notified: Vec<_> = self.0.all_served().into_iter().map(|(_, handle)| notify(handle)).collect();
-        for one in notified {
-            let _ = one.await;
-        }
+        // R16: the actors answer the clients, and each takes the newest map of the rank before it does anything (R70).
+        self.0.map.wait_for(Epoch(request.into_inner().map_epoch), MAP_WAIT).await?;
         Ok(Response::new(AwaitMapResponse {}))
     }
 }

@@ -101,6 +101,10 @@ async fn read(
     loop {
         let frame = tokio::select! {
             biased;
+            subtrees = connection.newly_awaited() => {
+                send_keep_alive(&registry, &connection, &subtrees);
+                continue;
+            }
             frame = next(&mut incoming) => frame?,
             () = &mut replacement => return Err(replaced()),
         };
@@ -133,6 +137,17 @@ pub(super) async fn handshake(
     hello: &Hello,
     caller: Option<&Principal>,
 ) -> Result<ClientId, Error> {
+    let client = check_hello(registry, hello, caller).await?;
+    registry.sessions.heard(client, registry.clock.boottime());
+    Ok(client)
+}
+
+/// Makes the checks of [`handshake`] for a call that does not extend the session.
+pub(super) async fn check_hello(
+    registry: &SubtreeRegistry,
+    hello: &Hello,
+    caller: Option<&Principal>,
+) -> Result<ClientId, Error> {
     let map = catch_up(registry, hello.map_epoch).await?;
     if hello.cluster_id.is_empty() {
         return Err(Error::new(Reason::InvalidRequest, "a Hello names the cluster that is meant: it is empty"));
@@ -145,7 +160,6 @@ pub(super) async fn handshake(
         return Err(stale_session().with_epoch(map.epoch.0));
     }
     map.check_owner(client, caller)?;
-    registry.sessions.heard(client, registry.clock.boottime());
     Ok(client)
 }
 
@@ -214,15 +228,19 @@ async fn handle_frame(
     }
 }
 
+/// Sends a keep-alive, which asks the session to register its handles with the subtrees that wait for them (R19).
+fn send_keep_alive(registry: &SubtreeRegistry, connection: &Connection, awaited: &[SubtreeId]) {
+    let awaiting = awaited.iter().map(|subtree| subtree.0).collect();
+    let keep_alive = KeepAlive { map_epoch: registry.map.current().epoch.0, awaiting, ..KeepAlive::default() };
+    connection.send(OutgoingMessage::Frame(frame(Outgoing::KeepAlive(keep_alive))));
+}
+
 /// Records the answers that a session has confirmed, for all subtrees (R9), and notifies the few actors that need the
-/// number at once. The reply names the subtrees that wait for the session to register its handles: the client may not
-/// know that they were opened again (R19).
+/// number at once.
 async fn keep_alive(registry: &SubtreeRegistry, connection: &Connection, lowest_unanswered: u64) {
     let client = connection.client;
     let KeepAliveTargets { outdated, awaited } = registry.sessions.confirm(client, lowest_unanswered);
-    let awaiting = awaited.into_iter().map(|subtree| subtree.0).collect();
-    let answer = KeepAlive { map_epoch: registry.map.current().epoch.0, awaiting, ..KeepAlive::default() };
-    connection.send(OutgoingMessage::Frame(frame(Outgoing::KeepAlive(answer))));
+    send_keep_alive(registry, connection, &awaited);
     for subtree in outdated {
         let Some(handle) = registry.served(subtree) else { continue };
         if let Err(SendError::Full(kept_alive)) = handle.address.try_send(KeptAlive(client)) {

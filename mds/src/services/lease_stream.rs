@@ -1,22 +1,28 @@
-//! Lease stream between a session and the actor of one subtree (R30).
+//! Lease stream between a session and the actor of one subtree (R30), and the renewal of all its streams at once (R31).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
 use pando_mds_core::leases::{MAX_LATER_CHANGES, MAX_LOG_ENTRIES};
+use pando_metrics::Counter;
 use pando_proto::access::Principal;
 use pando_proto::mds::lease_request::Request as Incoming;
 use pando_proto::mds::lease_service_server::{LeaseService, LeaseServiceServer};
-use pando_proto::mds::{LaterChange, LeaseEvent, LeaseRequest, LogEntry};
-use pando_proto::{ClientId, Error, MAX_MESSAGE_BYTES, Reason, SubtreeId};
-
+use pando_proto::mds::{LaterChange, LeaseEvent, LeaseRequest, LogEntry, RenewStreamsRequest, RenewStreamsResponse};
+use pando_proto::{ClientId, Epoch, Error, MAX_MESSAGE_BYTES, Reason, SubtreeId};
+use pando_rpc::Lease;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::client_stream::handshake;
+use super::client_stream::{check_hello, handshake};
+use crate::deps::RankDeps;
+use crate::lease_time::LeaseTime;
+use crate::ownership::ownership;
 use crate::registry::SubtreeRegistry;
 use crate::results::not_served;
 use crate::subtree::{AttachHolder, HolderRequest, Subtree};
@@ -30,15 +36,25 @@ const MAX_QUEUED_LOG_BYTES: usize = 64 << 20;
 /// Largest size of a request. Decoded entries can take a hundred times as much memory.
 const MAX_REQUEST_BYTES: usize = 1 << 20;
 
+/// The open streams by their sessions, subtrees and numbers, each with the epoch of its subtree.
+type OpenStreams = BTreeMap<(ClientId, SubtreeId, u64), (Epoch, Arc<LeaseTime>)>;
+
 /// Service for the lease streams of clients.
 pub(crate) struct LeaseStreams {
     registry: Arc<SubtreeRegistry>,
     log_bytes: Arc<Semaphore>,
+    /// The lease of the rank itself (R13).
+    lease: Arc<Lease>,
+    open: Arc<Mutex<OpenStreams>>,
+    renewals: Counter,
 }
 
-pub(crate) fn service(registry: &Arc<SubtreeRegistry>) -> LeaseServiceServer<LeaseStreams> {
+pub(crate) fn service(registry: &Arc<SubtreeRegistry>, deps: &RankDeps) -> LeaseServiceServer<LeaseStreams> {
     let log_bytes = Arc::new(Semaphore::new(MAX_QUEUED_LOG_BYTES));
-    LeaseServiceServer::new(LeaseStreams { registry: Arc::clone(registry), log_bytes })
+    let lease = Arc::clone(&deps.lease);
+    let renewals = deps.loads.activity.lock().renewals.clone();
+    let streams = LeaseStreams { registry: Arc::clone(registry), log_bytes, lease, open: Arc::default(), renewals };
+    LeaseServiceServer::new(streams)
         .max_decoding_message_size(MAX_REQUEST_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
@@ -60,12 +76,19 @@ impl LeaseService for LeaseStreams {
         let (stream, stop_guard) = (attach.stream, self.registry.lease_holders.subscribe());
         // The actor ends the stream by dropping its sender, so no other one may stay.
         let refusals = events.downgrade();
-        actor.send(AttachHolder { client, attach, events, stop_guard }).await.map_err(|_| not_served())?;
-        let forwarding =
-            forward(incoming, actor, client, stream, Arc::clone(&self.log_bytes), Arc::clone(&self.registry));
+        let key = (client, SubtreeId(attach.subtree), stream);
+        let time = Arc::<LeaseTime>::default();
+        let entry = (Epoch(attach.subtree_epoch), Arc::clone(&time));
+        actor.send(AttachHolder { client, attach, events, stop_guard, time }).await.map_err(|_| not_served())?;
+        let open = Arc::clone(&self.open);
+        open.lock().insert(key, entry);
+        let (log_bytes, registry) = (Arc::clone(&self.log_bytes), Arc::clone(&self.registry));
+        let forwarding = forward(incoming, actor, client, stream, log_bytes, registry, self.renewals.clone());
         // HTTP/2 does not tell a client that nobody reads its requests. After the error, it attaches again with its log.
         let forwarding = async move {
-            if let Err(status) = forwarding.await
+            let ended = forwarding.await;
+            open.lock().remove(&key);
+            if let Err(status) = ended
                 && let Some(events) = refusals.upgrade()
             {
                 let _ = events.send(Err(status)).await;
@@ -74,6 +97,35 @@ impl LeaseService for LeaseStreams {
         let shutdown = self.registry.shutdown.clone();
         pando_rpc::spawn(async move { shutdown.run_until_stopped(forwarding).await });
         Ok(Response::new(ReceiverStream::new(outgoing)))
+    }
+
+    async fn renew_streams(
+        &self,
+        request: Request<RenewStreamsRequest>,
+    ) -> Result<Response<RenewStreamsResponse>, Status> {
+        let caller = Principal::of(&request).cloned();
+        let RenewStreamsRequest { hello, streams } = request.into_inner();
+        let registry = &self.registry;
+        let client = check_hello(registry, &hello.unwrap_or_default(), caller.as_ref()).await?;
+        self.renewals.inc();
+        // R13: the ownership is read after the rank's lease, because that may have been granted under a newer map.
+        let remaining = self.lease.remaining();
+        let now = registry.clock.boottime();
+        let map = registry.map.current();
+        registry.sessions.note_lease_message(client, now);
+
+        let open = self.open.lock();
+        let mut response = RenewStreamsResponse { renewed: BTreeMap::new(), map_epoch: map.epoch.0 };
+        for wanted in streams {
+            let subtree = SubtreeId(wanted.subtree);
+            if let Some((epoch, time)) = open.get(&(client, subtree, wanted.stream))
+                && ownership(&map, subtree, registry.rank, registry.incarnation).is_some_and(|own| own.epoch == *epoch)
+                && let Some(renewed) = time.renew(wanted.renew.unwrap_or_default(), now, remaining)
+            {
+                response.renewed.insert(wanted.stream, renewed);
+            }
+        }
+        Ok(Response::new(response))
     }
 }
 
@@ -85,12 +137,14 @@ async fn forward(
     stream: u64,
     log_bytes: Arc<Semaphore>,
     registry: Arc<SubtreeRegistry>,
+    renewals: Counter,
 ) -> Result<(), Status> {
     // With this permit, logs that are stuck in one subtree do not stop the streams of others.
     let own = Arc::new(Semaphore::new(1));
     while let Some(LeaseRequest { request }) = incoming.message().await? {
         let request = request.ok_or_else(|| Error::new(Reason::InvalidRequest, "a request of an unknown kind"))?;
         if matches!(request, Incoming::Renew(_)) {
+            renewals.inc();
             registry.sessions.note_lease_message(client, registry.clock.boottime());
         }
         let mut memory = None;

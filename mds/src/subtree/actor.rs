@@ -44,6 +44,7 @@ use actix::{Actor, ActorContext as _, Addr, AsyncContext as _, Context, Handler,
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
 use pando_proto::Error;
+use pando_proto::mds::OpenFiles;
 use tokio::sync::{mpsc, oneshot};
 
 use self::jobs::Jobs;
@@ -51,7 +52,7 @@ use self::load_report::LoadReport;
 use self::map_view::MapView;
 use self::messages::{
     AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, Event, Export, Freeze, HolderRequest, KeptAlive,
-    MapChanged, Release, Repair, ResolveDirectory, Stop, Submit, Synchronize, Thaw,
+    ListOpenFiles, MapChanged, Release, Repair, ResolveDirectory, Stop, Submit, Synchronize, Thaw,
 };
 use self::replies::Replies;
 use self::scheduler::Registration;
@@ -144,7 +145,7 @@ pub(crate) struct Subtree {
     pub(super) purges: Purges,
     /// Unlinked inodes that are to be removed (R19).
     pub(super) orphans: Orphans,
-    /// Sessions that may have files open since before the takeover (R19).
+    /// Sessions that have not registered their open files since the takeover (R19).
     pub(super) reclaims: Reclaims,
     /// Time of the last report of the cluster's space.
     pub(super) usage_known_at: Option<Duration>,
@@ -163,6 +164,8 @@ pub(crate) struct Launch {
     pub opened: Opened,
     /// The cache with which the subtree is opened.
     pub warm: Option<Namespace>,
+    /// The open files that the previous owner has passed on. `None` after a failover (R19).
+    pub open_files: Option<OpenFiles>,
     /// Commands to the supervisor of this subtree.
     pub control: mpsc::Sender<SubtreeCommand>,
 }
@@ -179,7 +182,8 @@ impl Subtree {
         (address, end)
     }
 
-    fn new(deps: Rc<ActorDeps>, Launch { own, map, opened, warm, control }: Launch, address: Addr<Self>) -> Self {
+    fn new(deps: Rc<ActorDeps>, launch: Launch, address: Addr<Self>) -> Self {
+        let Launch { own, map, opened, warm, open_files, control } = launch;
         let budget = deps.memory.budget();
         let mut namespace = warm.unwrap_or_else(|| Namespace::new(own.namespace_config(&map, budget)));
         namespace.set_budget(budget);
@@ -187,6 +191,11 @@ impl Subtree {
             namespace.lock(record);
         }
         let subscriptions = Rc::new(SessionSubscriptions::new(deps.sessions.clone(), own.subtree));
+        let open_files = open_files.unwrap_or_else(|| OpenFiles {
+            unknown_sessions: awaited(&map, own.subtree).map(|client| client.0).collect(),
+            ..OpenFiles::default()
+        });
+        let reclaims = Reclaims::inherit(open_files, &mut namespace, Rc::clone(&subscriptions));
         let mut subtree = Self {
             own,
             share: deps.memory.share(),
@@ -216,7 +225,7 @@ impl Subtree {
             spills: Spills::default(),
             purges: Purges::new(budget),
             orphans: Orphans::restore(opened.orphans),
-            reclaims: Reclaims::new(awaited(&map, own.subtree), Rc::clone(&subscriptions)),
+            reclaims,
             usage_known_at: None,
             now: 0,
             tasks: Tasks::new(address),
@@ -228,9 +237,6 @@ impl Subtree {
         // A warm cache may come from the time of an older map.
         subtree.pass_map_to_namespace();
         subtree.resume_purges(opened.purges);
-        if !subtree.reclaims.is_empty() {
-            subtree.namespace.begin_grace();
-        }
         for (key, record) in opened.usage_changes {
             subtree.namespace.ledger_mut().recover(key, record);
         }
@@ -275,6 +281,8 @@ impl ActorFuture<Subtree> for TurnLoop {
         if has_more {
             // The other tasks of this thread run first (R27).
             task.waker().wake_by_ref();
+        } else {
+            subtree.sleep_if_idle();
         }
         Poll::Pending
     }
@@ -292,6 +300,7 @@ macro_rules! handlers {
 
             fn handle(&mut self, $pattern: $message, _: &mut Self::Context) {
                 let $subtree = self;
+                $subtree.wake_up();
                 let _ = $body;
             }
         }
@@ -304,10 +313,11 @@ handlers!(subtree,
     KeptAlive: KeptAlive(client) => subtree.process_keep_alive(client),
     Call: call => subtree.call(call),
     Repair: repair => subtree.repair(repair),
-    MapChanged: MapChanged(map) => subtree.update_map(map),
+    MapChanged: MapChanged(map) => subtree.receive_map(map),
     Stop: Stop(reason) => subtree.stop(reason),
     Freeze: freeze => subtree.drive_freezer(FreezeEvent::Freeze(freeze)),
     Thaw: Thaw(token) => subtree.drive_freezer(FreezeEvent::Thaw(token)),
+    ListOpenFiles: ListOpenFiles(reply) => reply.send(subtree.open_files()),
     Release: release => subtree.release_cache(release),
     ResolveDirectory: search => subtree.resolve_directory(search),
     Export: Export(step, reply) => reply.send(subtree.cache_copy.next_part(step, &mut subtree.namespace)),

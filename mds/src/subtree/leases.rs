@@ -167,7 +167,7 @@ impl Leases {
     /// Returns true if a client may still use leases of which the next owner would not know (R32).
     pub fn outlast(&self, now: Duration) -> bool {
         let has_leases = |client: &ClientId| self.table.dirs_of(*client).next().is_some();
-        self.holders.iter().any(|(client, holder)| now < holder.shared_until && has_leases(client))
+        self.holders.iter().any(|(client, holder)| now < holder.time.shared_until() && has_leases(client))
     }
 
     /// Returns the holder for which operations have waited longest, and the beginning of that wait.

@@ -92,6 +92,8 @@ pub enum Feature {
     WholeCopies,
     /// An open file can have leases of its own, apart from those on its directory (R28).
     FileLeases,
+    /// One call renews all lease streams of a session at a rank (R31).
+    JointRenewals,
 }
 
 impl Feature {
@@ -137,6 +139,7 @@ impl Feature {
             | Self::LifecycleForms
             | Self::WholeCopies
             | Self::FileLeases
+            | Self::JointRenewals
             | Self::LastingTrashes => 5,
         }
     }

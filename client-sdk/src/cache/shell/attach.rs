@@ -1,8 +1,7 @@
-//! The task that keeps a lease stream to the owner of one subtree, and waits for leases (R30, R31, R36).
+//! The task that keeps a lease stream to the owner of one subtree, and waits for leases (R30, R36).
 
 use std::time::Duration;
 
-use pando_mds_core::leases::EXCLUSIVE_LEASE_TIME;
 use pando_proto::mds::lease_event::Event;
 use pando_proto::mds::lease_request::Request;
 use pando_proto::mds::lease_service_client::LeaseServiceClient;
@@ -114,13 +113,11 @@ impl Cache {
         let opened = tokio::time::timeout(CONNECT_TIMEOUT, service.stream(outgoing)).await;
         let mut events: Streaming<LeaseEvent> =
             opened.map_err(|_| unavailable("the rank does not answer"))??.into_inner();
-        // Renewals and delayed entries are sent by this task, so that both end with the stream.
-        let mut renewing = std::pin::pin!(self.keep_renewing(subtree));
+        // Delayed entries are sent by this task, so that this ends with the stream.
         let mut sending = std::pin::pin!(self.keep_sending(subtree, number));
         loop {
             let message = tokio::select! {
                 message = events.message() => message?,
-                () = &mut renewing => None,
                 () = &mut sending => None,
             };
             let Some(LeaseEvent { event: Some(event), map_epoch }) = message else {
@@ -134,16 +131,6 @@ impl Cache {
                 }
                 state.receive(subtree, number, event)
             })?;
-        }
-    }
-
-    /// Sends a renewal in each fifth of the lease time (R31).
-    async fn keep_renewing(&self, subtree: SubtreeId) {
-        loop {
-            let lease =
-                Duration::from_millis(self.client().map().setting_u64(pando_cluster_map::settings::LEASE_MILLIS));
-            tokio::time::sleep(lease.min(EXCLUSIVE_LEASE_TIME) / 5).await;
-            self.lock().renew(subtree);
         }
     }
 

@@ -60,6 +60,11 @@ impl CacheIo {
         Ok(self.channels[&rank].1.clone())
     }
 
+    /// Returns the connection that carries the latest streams to a rank.
+    pub fn known_channel(&self, rank: Rank) -> Option<Channel> {
+        self.channels.get(&rank).map(|(_, channel)| channel.clone())
+    }
+
     /// Sends the later requests for a subtree to this queue.
     pub fn set_queue(&mut self, subtree: SubtreeId, requests: mpsc::UnboundedSender<Request>) {
         if let Some(stream) = self.streams.get_mut(&subtree) {

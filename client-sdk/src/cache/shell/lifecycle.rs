@@ -24,6 +24,7 @@ impl Cache {
         // This task outlives the session, because it cleans up after the end.
         pando_rpc::spawn(cache.clone().maintain());
         cache.spawn(cache.clone().watch_space());
+        cache.spawn(cache.clone().keep_renewing());
         Ok(cache)
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pando_cluster_map::ClusterMap;
 use pando_proto::mds::lease_event::Event;
 use pando_proto::mds::lease_request::Request;
-use pando_proto::mds::{Acquire, Attach, Grant, Hello, LogDurable};
+use pando_proto::mds::{Acquire, Attach, Grant, Hello, LogDurable, StreamRenewal};
 use pando_proto::{Epoch, Error, Ino, SubtreeId};
 
 use super::CacheState;
@@ -82,7 +82,19 @@ impl CacheState {
         })
     }
 
-    /// Asks for more time for the leases in a subtree (R31).
+    /// Returns a request for more time for each stream that its rank has accepted (R31).
+    pub fn renewals(&self) -> Vec<StreamRenewal> {
+        let now = self.now();
+        let attached = self.streams.iter().filter(|(_, stream)| stream.is_attached());
+        let renewal = |(subtree, stream): (&SubtreeId, &Stream)| StreamRenewal {
+            subtree: subtree.0,
+            stream: stream.number,
+            renew: Some(stream.renewal(now)),
+        };
+        attached.map(renewal).collect()
+    }
+
+    /// Asks for more time for the leases in a subtree, on their own stream (R31).
     pub fn renew(&mut self, subtree: SubtreeId) {
         if let Some(stream) = self.streams.get(&subtree) {
             stream.renew(self.clock.boottime(), &mut self.effects);

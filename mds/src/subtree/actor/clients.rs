@@ -15,6 +15,7 @@ use super::Subtree;
 use super::errors::{overloaded, retry_now, stale_route};
 use super::job::{Job, ReplyTo, Work};
 use super::jobs::WaitFor;
+use super::map_view::Sleep;
 use super::messages::{Call, Submit};
 use crate::dedup::Verdict;
 use crate::ownership::Ownership;
@@ -48,8 +49,8 @@ impl Subtree {
         for request in requests {
             self.accept_request(&connection, request, stopwatch);
         }
-        if ends_reclaims && self.reclaims.set_done(client) {
-            self.remove_orphans_after_grace();
+        if ends_reclaims {
+            self.reclaims.set_done(client);
         }
     }
 
@@ -70,21 +71,16 @@ impl Subtree {
         }
     }
 
-    /// Checks that the session exists. The connection was accepted with a map that contains the session (R14), but this
-    /// actor may not have received that map yet. Then the actor uses the newest map of the rank from now on.
-    pub(in crate::subtree) fn check_session(&mut self, client: ClientId) -> Result<(), Error> {
+    /// Checks that the session exists. The connection was accepted with a map that contains the session (R14), so the
+    /// actor's map lacks a live one only if the actor is superseded.
+    pub(in crate::subtree) fn check_session(&self, client: ClientId) -> Result<(), Error> {
         if self.view.map.session_is_live(client) {
-            return Ok(());
+            Ok(())
+        } else if self.deps.maps.current().session_is_live(client) {
+            Err(retry_now("the subtree is getting another owner"))
+        } else {
+            Err(stale_session())
         }
-        let newest = self.deps.maps.current();
-        if !newest.session_is_live(client) {
-            return Err(stale_session());
-        }
-        if !self.view.is_still_ours() {
-            return Err(retry_now("the subtree is getting another owner"));
-        }
-        self.update_map(newest);
-        Ok(())
     }
 
     /// Queues a request as a job, unless it was answered before or is not valid.
@@ -191,11 +187,55 @@ impl Subtree {
         self.enqueue(job);
     }
 
-    /// Uses the map that a task of this actor has seen. Otherwise the next request could miss what the task has answered.
+    /// Takes the newest map of the rank. Each message and each turn begins with this, so a map need not wake the actor
+    /// to keep it from acting on an old fact (R70).
     pub(in crate::subtree) fn use_newest_map(&mut self) {
-        if self.view.is_still_ours() {
-            self.update_map(self.deps.maps.current());
+        if let Some(map) = self.view.find_newer_map() {
+            self.update_map(map);
         }
+    }
+
+    /// Prepares for a message, which may give the actor work or a session to remember.
+    pub(in crate::subtree) fn wake_up(&mut self) {
+        if std::mem::replace(&mut self.view.sleep, Sleep::Awake) == Sleep::Asleep {
+            self.deps.wakeups.stay_awake(self.own.subtree);
+        }
+        self.use_newest_map();
+    }
+
+    /// Takes a map from the supervisor or from a service.
+    pub(in crate::subtree) fn receive_map(&mut self, map: Arc<ClusterMap>) {
+        self.update_map(map);
+        self.view.sleep = Sleep::Due;
+    }
+
+    /// Goes to sleep after the turn for a map, unless something is under way that a later map could continue (R70).
+    pub(in crate::subtree) fn sleep_if_idle(&mut self) {
+        if self.view.sleep != Sleep::Due {
+            return;
+        }
+        let is_busy = self.jobs.open_jobs() > 0
+            || self.stop_reason.is_some()
+            || self.freezer.has_freeze()
+            || self.transactions.is_busy()
+            || !self.cuts.ignores(&CutEvent::MapChanged)
+            || !self.cuts.ignores(&CutEvent::TurnEnded)
+            || self.cuts.replacements.is_running()
+            || self.namespace.ledger().has_work();
+        self.view.sleep = if is_busy { Sleep::Awake } else { Sleep::Asleep };
+        if !is_busy {
+            self.deps.wakeups.sleep(self.own.subtree, self.view.map.epoch, self.known_sessions());
+        }
+    }
+
+    /// Returns the sessions for which the actor keeps something until they end.
+    fn known_sessions(&self) -> Vec<ClientId> {
+        let known = self.dedup.clients().chain(self.reclaims.clients());
+        let known = known.chain(self.namespace.sessions_with_handles()).chain(self.leases.silent_holders());
+        let mut known = Vec::from_iter(known);
+        known.sort_unstable();
+        known.dedup();
+        known
     }
 
     /// Gives the namespace its settings, its snapshots and its borders, and says whether it is counted.
@@ -224,8 +264,9 @@ impl Subtree {
         }
     }
 
-    /// Uses a newer cluster map from now on, and ends the sessions that are no longer in the map.
-    pub(in crate::subtree) fn update_map(&mut self, map: Arc<ClusterMap>) {
+    /// Uses a newer cluster map from now on, and ends the sessions that are no longer in the map. Work that a map starts
+    /// here needs a rule in `wakeups/concerns.rs`, or an idle actor starts it only with its next message.
+    fn update_map(&mut self, map: Arc<ClusterMap>) {
         if map.epoch <= self.view.map.epoch {
             return;
         }
@@ -247,12 +288,13 @@ impl Subtree {
         if name(&before) != name(&self.view.map) {
             self.rename_root_if_due();
         }
-        let known = self.dedup.clients().chain(self.reclaims.clients());
-        let known = known.chain(self.namespace.sessions_with_handles()).chain(self.leases.silent_holders());
-        let mut ended_sessions: Vec<ClientId> =
-            known.filter(|client| !self.view.map.session_is_live(*client)).collect();
-        ended_sessions.sort_unstable();
-        ended_sessions.dedup();
+        self.forget_ended_sessions();
+    }
+
+    /// Drops the results, handles and leases of the sessions that are no longer in the map.
+    pub(in crate::subtree) fn forget_ended_sessions(&mut self) {
+        let mut ended_sessions = self.known_sessions();
+        ended_sessions.retain(|client| !self.view.map.session_is_live(*client));
         for client in ended_sessions {
             for reference in self.dedup.session_gone(client) {
                 self.commits.forget(reference);

@@ -17,6 +17,7 @@ use crate::room::Room;
 use crate::session::Sessions;
 use crate::snapshots::{Indexes, ShownCache};
 use crate::topology::TopologyCache;
+use crate::wakeups::Wakeups;
 
 /// See the [module](self).
 pub(crate) struct ActorDeps {
@@ -28,6 +29,8 @@ pub(crate) struct ActorDeps {
     pub lease: Arc<Lease>,
     /// The newest map that the rank has.
     pub maps: MapWatch,
+    /// The actors that a new map wakes (R70).
+    pub wakeups: Rc<Wakeups>,
     /// Memory budget of all caches.
     pub memory: Memory,
     /// The order in which the actors work on their backlogs (R27).

@@ -27,13 +27,27 @@ use crate::permit::Permit;
 use crate::results::error_result;
 use crate::topology::{Topology, TopologyCache};
 
+/// The way in which an actor gets new maps (R70).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::subtree) enum Sleep {
+    /// Each map wakes the actor.
+    Awake,
+    /// The last message was a map. The actor goes to sleep if it is idle after its turn.
+    Due,
+    /// Only the maps that concern the actor wake it.
+    Asleep,
+}
+
 /// See the [module](self).
 pub(in crate::subtree) struct MapView {
     pub own: Ownership,
     rank: Rank,
     incarnation: u64,
-    /// The map by which the actor works. A newer one may be on its way in the mailbox.
+    /// The map by which the actor works.
     pub map: Arc<ClusterMap>,
+    /// The actor cannot take the newest map of the rank, which has ended its ownership. It runs no job by its older one.
+    pub is_superseded: bool,
+    pub sleep: Sleep,
     /// The newest map that the rank has.
     maps: MapWatch,
     /// The trash in force. `None` while no directory has ever had one (R99).
@@ -44,7 +58,16 @@ pub(in crate::subtree) struct MapView {
 
 impl MapView {
     pub fn new(own: Ownership, rank: Rank, incarnation: u64, map: Arc<ClusterMap>, maps: MapWatch) -> Self {
-        Self { own, rank, incarnation, trash: Trash::of(&map, own.subtree), map, maps, topology: None }
+        let trash = Trash::of(&map, own.subtree);
+        Self { own, rank, incarnation, map, is_superseded: false, sleep: Sleep::Awake, maps, trash, topology: None }
+    }
+
+    /// Returns the newest map of the rank, if it is newer than the actor's and leaves the subtree to this actor.
+    pub fn find_newer_map(&mut self) -> Option<Arc<ClusterMap>> {
+        let newest = self.maps.current();
+        let is_newer = newest.epoch > self.map.epoch;
+        self.is_superseded = is_newer && !self.is_owner_by(&newest);
+        (is_newer && !self.is_superseded).then_some(newest)
     }
 
     /// Uses a newer map from now on, and returns the one before.

@@ -1,5 +1,6 @@
 //! Messages to the actor of a subtree.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,8 +10,8 @@ use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
 use pando_mds_core::api::Reads;
 use pando_proto::mds::{
-    Attach, CacheItem, Crossing, LeaseEvent, Operation, OperationResult, Request, SynchronizeStep, SynchronizedSubtree,
-    Target, lease_request, operation_result,
+    Attach, CacheItem, Crossing, LeaseEvent, OpenFiles, Operation, OperationResult, Request, SynchronizeStep,
+    SynchronizedSubtree, Target, lease_request, operation_result,
 };
 use pando_proto::osd::CommitResponse;
 use pando_proto::{ClientId, Error, Ino, ShardId, SubtreeId};
@@ -60,6 +61,7 @@ pub(crate) struct AttachHolder {
     pub events: mpsc::Sender<Result<LeaseEvent, tonic::Status>>,
     /// A rank that stops keeps its own lease until the actor has dropped this guard (R32).
     pub stop_guard: watch::Receiver<()>,
+    pub time: Arc<crate::lease_time::LeaseTime>,
 }
 
 /// A later message of a lease stream.
@@ -135,7 +137,11 @@ pub(crate) struct Release(pub oneshot::Sender<Released>);
 pub(crate) struct Released {
     pub own: Ownership,
     pub namespace: Namespace,
+    pub open_files: OpenFiles,
 }
+
+/// Asks a frozen subtree for its open files (R19).
+pub(crate) struct ListOpenFiles(pub oneshot::Sender<OpenFiles>);
 
 /// Finds the directory that a path names. The actor answers also while the subtree is frozen.
 pub(crate) struct ResolveDirectory {
@@ -152,6 +158,8 @@ pub(crate) struct SplitPoint {
     pub path_hint: bytes::Bytes,
     /// Child subtrees below the directory, which become children of the new subtree.
     pub adopted: Vec<SubtreeId>,
+    /// The open inodes whose handles go to the new subtree.
+    pub open_inodes: BTreeSet<Ino>,
 }
 
 /// Subtree that contains a directory.

@@ -46,6 +46,8 @@ const ROUNDS_BEFORE_LOSS: u32 = 16;
 impl Subtree {
     /// Continues what the takeover found. Called once, when the actor has started.
     pub(in crate::subtree) fn resume(&mut self) {
+        // The previous owner may have had an older map.
+        self.forget_ended_sessions();
         self.remove_orphans_after_grace();
         self.drive_purges(PurgeEvent::Resume);
         self.drive_transactions(TransactionEvent::Resume);
@@ -56,9 +58,10 @@ impl Subtree {
 
     /// Runs a slice of work; true if more can be done at once, apart from the backlog.
     pub(in crate::subtree) fn turn(&mut self, allowance: Allowance) -> bool {
+        self.use_newest_map();
         self.now = self.deps.clock.wall_nanos();
         let began = self.deps.clock.boottime();
-        self.namespace.set_awaited_sessions(self.reclaims.len());
+        self.namespace.set_awaited_sessions(self.reclaims.unknown().len());
         self.jobs.set_paused(!self.may_run());
         // R32: clients that have returned their leases send requests instead, which must not delay the remaining logs.
         self.jobs.set_favors_quiet(!self.freezer.has_freeze());
@@ -98,19 +101,23 @@ impl Subtree {
     }
 
     fn next_job(&mut self, allowance: Allowance) -> Option<Job> {
-        if self.stop_reason.is_some() {
+        if !self.is_serving() {
             return None;
         }
         self.jobs.next(self.may_run(), allowance.runs_backlog)
     }
 
     fn has_urgent_jobs(&self) -> bool {
-        self.stop_reason.is_none() && self.jobs.has_urgent(self.may_run())
+        self.is_serving() && self.jobs.has_urgent(self.may_run())
     }
 
     /// True if jobs of busy sessions could run. They wait for the rank's scheduler.
     pub(in crate::subtree) fn has_backlog(&self) -> bool {
-        self.stop_reason.is_none() && self.may_run() && self.jobs.has_backlog()
+        self.is_serving() && self.may_run() && self.jobs.has_backlog()
+    }
+
+    fn is_serving(&self) -> bool {
+        self.stop_reason.is_none() && !self.view.is_superseded
     }
 
     /// True if operations may run. Transactions from before the takeover end first (R18).
@@ -121,9 +128,7 @@ impl Subtree {
     /// Sends what the turn caused; true if there is more to evict. With `holds_commits`, the commits wait.
     fn flush(&mut self, holds_commits: bool) -> bool {
         if self.stop_reason.is_none() {
-            if self.reclaims.finish_ended() {
-                self.remove_orphans_after_grace();
-            }
+            self.finish_reclaims();
             while let Some(ino) = self.namespace.next_unsettled_file() {
                 self.start_job(Work::SettleWrites(ino));
             }

@@ -169,7 +169,6 @@ impl Subtree {
     /// Answers a job whose reads have ended, when the batches that it has seen are durable.
     pub(in crate::subtree) fn pool_read_ended(&mut self, job: u64, reply: Result<Reply, Error>, reads: Reads) {
         let Some(job) = self.jobs.resume(job) else { return };
-        self.use_newest_map();
         match reply {
             Ok(reply) => {
                 self.release_job(&job);

@@ -215,7 +215,6 @@ impl Subtree {
 
     pub(in crate::subtree) fn job_prepared(&mut self, job: u64, prepared: Result<Prepared, Error>) {
         let Some(job) = self.jobs.resume(job) else { return };
-        self.use_newest_map();
         match prepared {
             Ok(prepared) => self.jobs.push(Job { prepared: Some(prepared), ..job }),
             Err(error) => self.fail(job, error),

@@ -1,6 +1,7 @@
 //! State of the sessions that use leases.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use pando_mds_core::api::{BatchId, Reads};
@@ -11,6 +12,7 @@ use pando_proto::{Epoch, Ino, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tonic::Status;
 
+use crate::lease_time::LeaseTime;
 use crate::trace::Stopwatch;
 
 /// A session that uses leases in the subtree.
@@ -28,10 +30,10 @@ pub(super) struct Holder {
     pub outbox: VecDeque<(Reads, Event)>,
     /// The number of requests for leases that have no answer yet.
     pub open_acquires: usize,
-    /// The time from which the exclusive leases count (R40).
+    /// The time from which the exclusive leases count, unless `time` has a later renewal (R40).
     pub heard: Duration,
-    /// The time until which the client may use its shared leases (R31).
-    pub shared_until: Duration,
+    /// The time of the shared leases, and the renewals that pass the actor by (R31).
+    pub time: Arc<LeaseTime>,
     /// The recalls without an answer, by id.
     pub recalls: BTreeMap<u64, OpenRecall>,
     /// The rank accepts no more requests. The leases end when the client confirms that, or by time.
@@ -92,6 +94,18 @@ pub(super) struct QueuedEntry {
 }
 
 impl Holder {
+    /// Stops accepting requests and renewals. Returns false if that was so before.
+    pub fn refuse_requests(&mut self) -> bool {
+        self.time.set_terms(None);
+        !std::mem::replace(&mut self.is_revoked, true)
+    }
+
+    /// Ends the stream to the client, and with it the renewals.
+    pub fn end_stream(&mut self) {
+        self.time.set_terms(None);
+        self.events = None;
+    }
+
     /// Returns the time since which something waits for an exclusive lease of the client.
     pub fn needed_since(&self) -> Option<Duration> {
         self.recalls.values().filter(|it| it.deadline.is_none()).filter_map(|it| it.needed_since).min()
@@ -115,7 +129,9 @@ impl Holder {
         let ready = self.outbox.iter().take_while(|(reads, _)| is_durable(reads)).count();
         for (_, event) in self.outbox.drain(..ready) {
             let event = LeaseEvent { event: Some(event), map_epoch: map_epoch.0 };
-            self.events.take_if(|events| events.try_send(Ok(event)).is_err());
+            if self.events.take_if(|events| events.try_send(Ok(event)).is_err()).is_some() {
+                self.time.set_terms(None);
+            }
         }
     }
 }

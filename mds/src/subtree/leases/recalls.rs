@@ -140,7 +140,8 @@ impl Leases {
         let Some(holder) = self.holders.get_mut(&client).filter(|_| !dirs.is_empty()) else { return };
         self.last_recall += 1;
         // Later renewals do not extend a recalled lease, because the client receives them after the recall.
-        let deadline = dirs.iter().all(|dir| !self.table.has(client, *dir, true)).then_some(holder.shared_until);
+        let shared_until = holder.time.note_recall(self.last_recall);
+        let deadline = dirs.iter().all(|dir| !self.table.has(client, *dir, true)).then_some(shared_until);
         let LeaseEnd { keeps_shared, keeps_copy, ends_all, is_for_request, .. } = end;
         // Shared leases hold no changes, so the client has no reason to keep them.
         let is_optional = deadline.is_none() && !end.is_for_others;

@@ -9,7 +9,7 @@ use pando_proto::mds::lease_event::Event as Outgoing;
 use pando_proto::mds::lease_request::Request;
 use pando_proto::mds::{Renew, Renewed};
 use pando_proto::rights::Right;
-use pando_proto::{ClientId, Epoch, Ino};
+use pando_proto::{ClientId, Epoch, Ino, SubtreeId};
 
 use super::{Conditions, LeaseEffect, Leases};
 use crate::subtree::actor::messages::{AttachHolder, HolderRequest};
@@ -21,10 +21,24 @@ const PAUSE_TIME: Duration = Duration::from_secs(1);
 /// Time after which the rank reports a client that answers, but does not end a recalled lease.
 const SLOW_RECALL_TIME: Duration = Duration::from_secs(30);
 
+/// Returns the answer to a renewal, without its times.
+fn terms_of_renewal(client: ClientId, subtree: SubtreeId, conditions: &Conditions) -> Renewed {
+    let map = &conditions.map;
+    let limits = map.sessions.get(&client).and_then(|session| map.limits_of(&session.identity));
+    Renewed {
+        sent: 0,
+        remaining: 0,
+        // R54: the token is issued now. The answer may leave after a fence.
+        token_epoch: conditions.token.0,
+        needs_signed_tokens: limits.is_some(),
+        is_read_only: limits.is_some_and(|user| map.right_of(&user, subtree) < Right::Write),
+    }
+}
+
 impl Leases {
     /// Begins a lease stream. The session keeps the exclusive leases that it names, and no others (R36).
     pub(super) fn attach(&mut self, message: AttachHolder, conditions: &Conditions) {
-        let AttachHolder { client, attach, events, stop_guard } = message;
+        let AttachHolder { client, attach, events, stop_guard, time } = message;
         if self.holders.get(&client).is_some_and(|holder| attach.stream <= holder.stream) {
             return;
         }
@@ -37,6 +51,10 @@ impl Leases {
         if holder.awaits_fence {
             return;
         }
+        holder.end_stream();
+        time.extend(holder.time.shared_until());
+        holder.heard = holder.heard.max(holder.time.renewed_at());
+        holder.time = time;
         holder.stream = attach.stream;
         holder.takes_file_leases = attach.takes_file_leases;
         holder.events = Some(events);
@@ -106,18 +124,9 @@ impl Leases {
         holder.heard = now;
         let remaining = conditions.rank_lease_left;
         if conditions.is_owner && !remaining.is_zero() {
-            holder.shared_until = holder.shared_until.max(now + remaining);
-            // R54: the token is issued now. The answer may wait in the outbox until after a fence.
-            let token_epoch = conditions.token.0;
-            let map = &conditions.map;
-            let limits = map.sessions.get(&client).and_then(|session| map.limits_of(&session.identity));
-            let renewed = Renewed {
-                sent: renew.sent,
-                remaining: remaining.as_nanos() as u64,
-                token_epoch,
-                needs_signed_tokens: limits.is_some(),
-                is_read_only: limits.is_some_and(|user| map.right_of(&user, self.subtree) < Right::Write),
-            };
+            holder.time.extend(now + remaining);
+            let terms = terms_of_renewal(client, self.subtree, conditions);
+            let renewed = Renewed { sent: renew.sent, remaining: remaining.as_nanos() as u64, ..terms };
             self.send(client, Reads::new(), Outgoing::Renewed(renewed));
         }
     }
@@ -125,7 +134,7 @@ impl Leases {
     /// Refuses the rest of a session's log, and all its later requests (R40).
     pub fn revoke(&mut self, client: ClientId, reason: &str) {
         let Some(holder) = self.holders.get_mut(&client) else { return };
-        if !std::mem::replace(&mut holder.is_revoked, true) && !holder.log.shards.is_empty() {
+        if holder.refuse_requests() && !holder.log.shards.is_empty() {
             let subtree = self.subtree;
             tracing::warn!(%client, %subtree, reason, "a client loses its leases, and the changes that it has not sent");
         }
@@ -157,7 +166,7 @@ impl Leases {
     fn remove_holder(&mut self, client: ClientId, conditions: &Conditions) {
         let needs_fence = self.needs_fence(client, &conditions.map);
         let Some(holder) = self.holders.get_mut(&client).filter(|holder| !holder.awaits_fence) else { return };
-        holder.is_revoked = true;
+        holder.refuse_requests();
         holder.log.queue.clear();
         if !needs_fence {
             return self.end_holder(client, conditions.now);
@@ -197,7 +206,7 @@ impl Leases {
     /// Ends all streams, because the actor has stopped serving.
     pub fn end_streams(&mut self) {
         for holder in self.holders.values_mut() {
-            holder.events = None;
+            holder.end_stream();
         }
     }
 
@@ -244,6 +253,9 @@ impl Leases {
         let now = conditions.now;
         let Some(holder) = self.holders.get_mut(&client) else { return };
         holder.log.is_paused = false;
+        // The terms follow the map, so each timer sets them anew.
+        let is_renewable = holder.events.is_some() && !holder.is_revoked && conditions.is_owner;
+        holder.time.set_terms(is_renewable.then(|| terms_of_renewal(client, self.subtree, conditions)));
         // Renewals wait in the stream while the rank is behind with the log.
         if !could_hear || !holder.log.queue.is_empty() {
             holder.heard = now;
@@ -256,7 +268,8 @@ impl Leases {
             tracing::warn!(%client, "operations wait for the changes of a client: check the OSDs, or evict the session");
         }
         let is_needed = is_awaited || holder.is_revoked || needed_since.is_some();
-        let is_silent = now > (holder.heard + EXCLUSIVE_LEASE_TIME).max(holder.shared_until);
+        let heard = holder.heard.max(holder.time.renewed_at());
+        let is_silent = now > (heard + EXCLUSIVE_LEASE_TIME).max(holder.time.shared_until());
         if is_needed && is_silent || is_awaited && has_ended {
             self.revoke(client, "the rank has not heard from this client for too long");
             self.await_silent_holder(client, None, &conditions.map);

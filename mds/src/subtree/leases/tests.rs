@@ -1,5 +1,7 @@
 //! The leases without an actor: each test sends events, and compares the effects and the messages to the clients.
 
+mod joint_renewals;
+
 use std::sync::Arc;
 
 use pando_cluster_map::{ClusterMap, FEATURE_LEVEL, Session};
@@ -64,7 +66,8 @@ impl Rig {
         let (events, receiver) = mpsc::channel(64);
         self.streams.insert(client, receiver);
         let attach = Attach { stream: STREAM, ..attach };
-        self.handle(LeaseEvent::Attach(AttachHolder { client, attach, events, stop_guard: watch::channel(()).1 }))
+        let stop_guard = watch::channel(()).1;
+        self.handle(LeaseEvent::Attach(AttachHolder { client, attach, events, stop_guard, time: Arc::default() }))
     }
 
     fn receive(&mut self, client: ClientId, request: Request) -> Vec<LeaseEffect> {

@@ -98,7 +98,7 @@ fn stdout(output: &Output) -> String {
 }
 
 /// Requests a page from an HTTP port, and returns the whole answer.
-fn http_get(address: &str, host: &str, path: &str) -> String {
+pub(crate) fn http_get(address: &str, host: &str, path: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n").unwrap();

@@ -5,6 +5,7 @@ mod basics;
 mod failures;
 mod handles;
 mod inline_limits;
+mod many_subtrees;
 mod old_directory;
 mod old_program;
 mod processes;

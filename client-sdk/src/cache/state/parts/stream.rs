@@ -290,7 +290,11 @@ impl Stream {
     }
 
     pub fn renew(&self, now: Duration, effects: &mut Vec<Effect>) {
-        self.send(Request::Renew(Renew { sent: now.as_nanos() as u64, last_recall: self.last_recall }), effects);
+        self.send(Request::Renew(self.renewal(now)), effects);
+    }
+
+    pub fn renewal(&self, now: Duration) -> Renew {
+        Renew { sent: now.as_nanos() as u64, last_recall: self.last_recall }
     }
 
     /// Extends the leases. The client uses 90 % of each time, because clocks run at different speeds.

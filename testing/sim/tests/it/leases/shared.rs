@@ -110,6 +110,36 @@ fn s06_renewals_of_a_reader_that_cannot_receive_do_not_delay_a_change() {
     scenario(async |world| delete_while_a_is_deaf(world, async {}).await);
 }
 
+/// Lets A hold leases in two subtrees of the first rank, until only joint renewals have kept them alive (R31).
+async fn renew_jointly(world: &World) {
+    let World { cluster, a, c, .. } = world;
+    c.write("/s/t/y", "").await.unwrap();
+    cluster.split_to(c, T, 1).await.unwrap();
+    tokio::join!(cache_path(a, X), cache_path(a, "/s/t/y"));
+    sleep(5 * SECOND).await;
+    assert!(a.is_in_kernel(X) && a.is_in_kernel("/s/t/y"));
+}
+
+#[test]
+fn r31_a_change_waits_for_the_time_of_a_joint_renewal() {
+    scenario(async |world| {
+        renew_jointly(world).await;
+        delete_while_a_is_deaf(world, async {}).await;
+    });
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r31_jointly_renewed_leases_end_before_the_next_owner_serves() {
+    for is_failover in [true, false] {
+        scenario(async move |world| {
+            renew_jointly(world).await;
+            let change = async { if is_failover { world.fail_over().await } else { world.move_to(2).await } };
+            delete_while_a_is_deaf(world, change).await;
+        });
+    }
+}
+
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn s07_leases_of_a_dead_rank_end_before_the_next_owner_serves() {
