@@ -62,13 +62,6 @@ struct Call {
     is_overdue: bool,
 }
 
-impl Call {
-    fn is_rename_between_subtrees(&self) -> bool {
-        let Some((old, new)) = self.path.split_once(" to ") else { return false };
-        self.operation == Operation::Rename && old.split('/').next() != new.split('/').next()
-    }
-}
-
 /// Judge of all calls of a run.
 pub struct Monitor {
     stall_limit: Duration,
@@ -76,8 +69,6 @@ pub struct Monitor {
     /// Each client has begun so many writes.
     write_counts: [u64; CLIENTS],
     impacts: Vec<ImpactPeriod>,
-    /// The last time at which each client had a rename between subtrees while another one was away.
-    held_up_until: [Duration; CLIENTS],
     /// A fault may have made a mount lose changes with an errno. The mount has reported that for these paths since.
     reported_losses: BTreeMap<(usize, i32), BTreeSet<String>>,
     /// `pando status` named a problem, or got no answer, at this time at the latest.
@@ -100,7 +91,6 @@ impl Monitor {
             running_calls: BTreeMap::new(),
             write_counts: [0; CLIENTS],
             impacts: Vec::new(),
-            held_up_until: [Duration::ZERO; CLIENTS],
             reported_losses: BTreeMap::new(),
             last_unhealthy: Duration::ZERO,
             latencies: Recorder::default(),
@@ -232,17 +222,10 @@ impl Monitor {
 
     /// Fails for each call that has waited too long while its client could reach enough copies.
     pub fn check_stalls(&mut self, now: Duration) {
-        // R19: after a subtree has moved, such a rename waits for each client. Its kernel locks both directories meanwhile.
-        if self.time_since(now, |impact| matches!(impact, Impact::CutOff(_) | Impact::Paused(_))).is_zero() {
-            for (worker, _) in self.running_calls.iter().filter(|(_, call)| call.is_rename_between_subtrees()) {
-                self.held_up_until[worker.client] = now;
-            }
-        }
         let mut overdue = Vec::new();
         for (worker, call) in &self.running_calls {
             let unhindered = self.time_since(now, |impact| impact == Impact::Outage || impact.isolates(worker.client));
-            let start = call.start.max(self.held_up_until[worker.client]);
-            if !call.is_overdue && now.saturating_sub(start).min(unhindered) > self.stall_limit {
+            if !call.is_overdue && now.saturating_sub(call.start).min(unhindered) > self.stall_limit {
                 overdue.push(*worker);
             }
         }

@@ -48,24 +48,6 @@ fn a_wait_counts_from_the_end_of_an_outage_or_of_a_cut() {
 }
 
 #[test]
-fn r19_only_a_rename_between_subtrees_may_wait_for_another_client() {
-    for (path, may_wait) in [("rank-0/d/f to rank-2/d/f", true), ("rank-0/d/f to rank-0/d/g", false)] {
-        let mut monitor = Monitor::new(at(20));
-        monitor.begin_impact(Impact::CutOff(0));
-        monitor.handle_event(
-            at(100),
-            Event::CallBegan { worker: WORKER, operation: Operation::Rename, path: path.into() },
-        );
-        monitor.check_stalls(at(160));
-        monitor.end_impact(at(160));
-        monitor.check_stalls(at(180));
-        assert_eq!(monitor.has_failed(), !may_wait, "{path}");
-        monitor.check_stalls(at(181));
-        assert!(monitor.has_failed(), "{path}");
-    }
-}
-
-#[test]
 fn an_error_needs_a_fault_that_explains_it() {
     for (impact, operation, errno, is_accepted) in [
         (None, Operation::Write, Errno::ENOSPC, false),
