@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
-use pando_proto::mds::ImportFrame;
+use pando_proto::mds::{ImportFrame, OpenFiles};
 use pando_proto::{Epoch, Error, Rank, Reason, SubtreeId};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -57,6 +57,8 @@ struct Import {
     /// Number of the next frame.
     next_frame: u64,
     namespace: Namespace,
+    /// A source of release 0.6 sends no open files.
+    open_files: Option<OpenFiles>,
     complete: bool,
 }
 
@@ -131,7 +133,10 @@ impl Imports {
             let own = Ownership { subtree, epoch: Epoch(frame.epoch + 1), root: found.root };
             let namespace = Namespace::new(own.namespace_config(map, 0));
             let (epoch, move_id) = (Epoch(frame.epoch), frame.move_id);
-            imports.insert(subtree, Import { epoch, move_id, next_frame: 0, namespace, complete: false });
+            imports.insert(
+                subtree,
+                Import { epoch, move_id, next_frame: 0, namespace, open_files: None, complete: false },
+            );
         }
         let used_bytes: u64 =
             imports.iter().filter(|(other, _)| **other != subtree).map(|(_, other)| other.bytes()).sum();
@@ -145,6 +150,9 @@ impl Imports {
         // Items that do not fit into the budget are dropped, and fetched when an operation needs them.
         import.namespace.set_budget((cache_bytes / IMPORT_SHARE).saturating_sub(used_bytes));
         import.namespace.import(frame.items)?;
+        if let Some(part) = frame.open_files {
+            join_open_files(import.open_files.get_or_insert_default(), part);
+        }
         import.next_frame += 1;
         import.complete = frame.last;
         Ok(frame.last)
@@ -158,20 +166,28 @@ impl Imports {
         }
     }
 
-    /// Returns the cache of a subtree that this rank owns in this map, if the move that made it the owner copied the
-    /// whole cache (R12).
-    pub fn take(&self, subtree: SubtreeId, map: &ClusterMap) -> Option<Namespace> {
+    /// Returns the cache and the open files of a subtree that this rank owns in this map, if the move that made it the
+    /// owner copied the whole cache (R12).
+    pub fn take(&self, subtree: SubtreeId, map: &ClusterMap) -> Option<(Namespace, Option<OpenFiles>)> {
         let import = self.lock().remove(&subtree)?;
         let found = map.subtrees.get(&subtree);
         let exact = |found: &pando_cluster_map::Subtree| {
             import.complete && found.last_move == import.move_id && found.epoch.0 == import.epoch.0 + 1
         };
         if found.is_some_and(exact) {
-            return Some(import.namespace);
+            return Some((import.namespace, import.open_files));
         }
         discard_cache(import.namespace);
         None
     }
+}
+
+/// Adds further open files to those of a subtree.
+pub(crate) fn join_open_files(all: &mut OpenFiles, part: OpenFiles) {
+    let OpenFiles { handles, unknown_sessions, silent_sessions } = part;
+    all.handles.extend(handles);
+    all.unknown_sessions.extend(unknown_sessions);
+    all.silent_sessions.extend(silent_sessions);
 }
 
 #[cfg(test)]

@@ -44,12 +44,32 @@ pub(crate) struct Connection {
     /// A later stream of the session has replaced this one.
     replaced: AtomicBool,
     replacement: Notify,
+    /// Subtrees that wait for the handles of the session, and that this stream has not named yet (R19).
+    unasked: Mutex<Vec<SubtreeId>>,
+    has_unasked: Notify,
 }
 
 impl Connection {
     pub fn new(client: ClientId, out: queue::Sender<OutgoingMessage>, queued_bytes: Arc<QueuedBytes>) -> Self {
         let (reply_lost, replaced) = (AtomicBool::new(false), AtomicBool::new(false));
-        Self { client, out, queued_bytes, reply_lost, replaced, replacement: Notify::new() }
+        let (replacement, unasked, has_unasked) = Default::default();
+        Self { client, out, queued_bytes, reply_lost, replaced, replacement, unasked, has_unasked }
+    }
+
+    fn ask_for_handles(&self, subtree: SubtreeId) {
+        self.unasked.lock().push(subtree);
+        self.has_unasked.notify_one();
+    }
+
+    /// Returns the next subtrees that have begun to wait for the handles of the session.
+    pub async fn newly_awaited(&self) -> Vec<SubtreeId> {
+        loop {
+            let subtrees = std::mem::take(&mut *self.unasked.lock());
+            if !subtrees.is_empty() {
+                return subtrees;
+            }
+            self.has_unasked.notified().await;
+        }
     }
 
     fn replace(&self) {
@@ -160,6 +180,7 @@ impl Sessions {
             state.heard = Some(now);
             state.peer = peer;
             state.closed_at = None;
+            state.awaited.iter().for_each(|subtree| connection.ask_for_handles(*subtree));
             std::mem::replace(&mut state.stream, Arc::downgrade(connection))
         };
         if let Some(before) = before.upgrade() {
@@ -200,7 +221,7 @@ impl Sessions {
     }
 }
 
-/// Returns the clients that may have handles in a subtree that is being opened (R19). These have opened a file at some
+/// Returns the clients that may have handles in a subtree after a failover (R19). These have opened a file at some
 /// time, and are older than the subtree's epoch: earlier owners served nobody after the epoch began.
 pub(crate) fn awaited(map: &ClusterMap, subtree: SubtreeId) -> impl Iterator<Item = ClientId> {
     let since = map.subtrees.get(&subtree).map_or(Epoch(0), |subtree| subtree.since);

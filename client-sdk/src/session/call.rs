@@ -246,7 +246,8 @@ impl Call {
         };
         let request = self.request(id, &owner);
         // The round is read before the send. So a reclaim that begins after the send changes it.
-        let reclaim_round = if self.depends_on_reclaims() { self.session.reclaim_round(owner.subtree) } else { 0 };
+        let begin_use = || self.session.handles.lock().begin_use(&self.session.map.current(), owner.subtree);
+        let reclaim_round = if self.depends_on_reclaims() { begin_use() } else { 0 };
         if self.closes_handle() && self.session.handles.lock().is_sending(owner.subtree) {
             // The reclaim that began just now names the handle, and could open it again after the close.
             return Attempt::RetryNow;

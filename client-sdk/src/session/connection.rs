@@ -184,7 +184,7 @@ impl ConnectionTask {
                     Err(status) => return Error::from_tonic(&status),
                 };
                 match frame {
-                    Some(server_frame::Frame::KeepAlive(keep_alive)) => self.session.on_awaited(&keep_alive.awaiting),
+                    Some(server_frame::Frame::KeepAlive(keep_alive)) => self.session.on_awaited(&keep_alive),
                     Some(server_frame::Frame::Replies(frame)) => {
                         // R54: a reply may rely on the end of another session, or of its leases.
                         self.session.objects.raise_barrier(Epoch(frame.map_epoch));

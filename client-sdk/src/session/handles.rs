@@ -11,11 +11,11 @@ use pando_cluster_map::ClusterMap;
 use pando_crash_records::{CrashRecords, Stored, kinds};
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::ReclaimedHandle;
-use pando_proto::{ClientId, Epoch, Errno, Error, Rank, Reason, SubtreeId};
+use pando_proto::{Epoch, Errno, Error, Rank, Reason, SubtreeId};
 use tokio::sync::{Notify, watch};
 
-/// One process of a rank as the owner of a subtree under one epoch. When any of these values changes, the new owner
-/// does not know the open handles of the subtree.
+/// One process of a rank as the owner of a subtree under one epoch. When any of these values changes, the session
+/// names its handles again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OwnerIncarnation {
     pub rank: Rank,
@@ -45,7 +45,7 @@ struct OpenHandle {
 /// State of the reclaims of one subtree.
 #[derive(Default)]
 struct ReclaimState {
-    /// Number of the last round that has begun. The first round has the number 1.
+    /// Number of the last round that has begun in this subtree.
     round: u64,
     /// Epoch of the map that the client had when the last round began.
     round_epoch: Epoch,
@@ -81,8 +81,8 @@ pub(super) enum NextStep {
 
 /// Answer to the question whether operations by handle may go to a subtree.
 pub(super) enum Readiness {
-    /// The owner knows the handles. The number is that of the last round.
-    Ready(u64),
+    /// The owner knows the handles.
+    Ready,
     /// The operation waits until a round is finished. If `start` is true, the caller starts the reclaim.
     Wait { finished_round: watch::Receiver<u64>, start: bool },
     /// The map does not have the subtree.
@@ -98,6 +98,10 @@ pub(super) struct Handles {
     by_subtree: BTreeSet<(SubtreeId, u64)>,
     /// The state of the reclaims by subtree.
     reclaims: BTreeMap<SubtreeId, ReclaimState>,
+    /// Number of the last round that has begun in any subtree. The first round has the number 1.
+    pub last_round: u64,
+    /// The subtrees that wait for a reclaim, each with the map by which its rank has said so.
+    asked: BTreeMap<SubtreeId, Epoch>,
     /// The incarnation in the last Welcome of each rank.
     incarnations: BTreeMap<Rank, u64>,
     /// The subtree epochs in which files may be open under shared leases, without handles (R33).
@@ -112,14 +116,14 @@ pub(super) struct Handles {
 }
 
 impl Handles {
-    /// Adds an open handle. Returns the number of the last reclaim round of its subtree.
+    /// Adds an open handle. Returns the number of the last reclaim round.
     pub fn insert(&mut self, handle: ReclaimedHandle, subtree: SubtreeId) -> u64 {
         let ReclaimedHandle { ino, flags, .. } = handle;
         let stored = self.crash_records.add(&kinds::Handle { handle: handle.handle, ino, subtree: subtree.0, flags });
         self.remove(handle.handle);
         self.by_subtree.insert((subtree, handle.handle));
         self.open.insert(handle.handle, OpenHandle { subtree, record: handle, state: HandleState::Open, stored });
-        self.reclaim_round(subtree)
+        self.last_round
     }
 
     pub fn contains(&self, handle: u64) -> bool {
@@ -175,11 +179,6 @@ impl Handles {
         }
     }
 
-    /// Returns the number of the last reclaim round of a subtree.
-    pub fn reclaim_round(&self, subtree: SubtreeId) -> u64 {
-        self.reclaims.get(&subtree).map_or(0, |reclaim| reclaim.round)
-    }
-
     /// Records the incarnation in a Welcome. Returns true if it is new, so that the rank may not know our handles.
     pub fn welcome(&mut self, rank: Rank, incarnation: u64) -> bool {
         self.incarnations.insert(rank, incarnation) != Some(incarnation)
@@ -193,37 +192,38 @@ impl Handles {
         Some(OwnerIncarnation { rank: found.owner, incarnation, epoch: found.epoch })
     }
 
-    /// Returns the subtrees that need a reclaim, and marks their reclaims as running.
-    ///
-    /// A subtree that was last opened before this session began needs none, because its owner does not wait for the
-    /// session (R19). This matters in clusters with many subtrees: each new client would send one request for each
-    /// subtree.
-    pub fn take_due(&mut self, map: &ClusterMap, me: ClientId) -> Vec<SubtreeId> {
+    /// Returns the subtrees that need a reclaim, and marks their reclaims as running. These are the subtrees whose
+    /// owners have asked, and those with handles that have a new owner. So no other subtree costs anything.
+    pub fn take_due(&mut self, map: &ClusterMap) -> Vec<SubtreeId> {
         self.follow_merges(map);
         self.reclaims.retain(|subtree, reclaim| reclaim.is_running || map.subtrees.contains_key(subtree));
-        let session_start = map.sessions.get(&me).map_or(Epoch(0), |session| session.since);
-        let mut due = Vec::new();
-        for (subtree, found) in &map.subtrees {
-            let current_owner = self.current_owner(map, *subtree);
-            let predates_session = found.since != Epoch(0) && found.since <= session_start;
-            if predates_session && !self.reclaims.contains_key(subtree) {
-                self.reclaims.insert(
-                    *subtree,
-                    ReclaimState {
-                        reclaimed_by: current_owner,
-                        completed_for: current_owner,
-                        ..ReclaimState::default()
-                    },
-                );
+        let asked = self.asked.extract_if(.., |_, epoch| *epoch <= map.epoch).map(|(subtree, _)| subtree);
+        let mut due: BTreeSet<SubtreeId> = asked.filter(|subtree| map.subtrees.contains_key(subtree)).collect();
+        for subtree in Vec::from_iter(self.reclaims.keys().copied()) {
+            let (current_owner, has_handles) =
+                (self.current_owner(map, subtree), self.numbers(subtree).next().is_some());
+            let reclaim = self.reclaims.entry(subtree).or_default();
+            if reclaim.is_running || reclaim.reclaimed_by == current_owner {
                 continue;
             }
-            let reclaim = self.reclaims.entry(*subtree).or_default();
-            if reclaim.completed_for != current_owner && !reclaim.is_running {
-                reclaim.is_running = true;
-                due.push(*subtree);
+            if has_handles {
+                due.insert(subtree);
+            } else {
+                // An empty round needs no request. But an open that is under way has to know of it.
+                reclaim.reclaimed_by = current_owner;
+                self.last_round += 1;
             }
         }
-        due
+        due.retain(|subtree| {
+            let reclaim = self.reclaims.entry(*subtree).or_default();
+            if reclaim.is_running {
+                return false;
+            }
+            reclaim.repeat();
+            reclaim.is_running = true;
+            true
+        });
+        due.into_iter().collect()
     }
 
     /// Moves the handles of merged subtrees to the subtrees that these were merged into.
@@ -249,12 +249,23 @@ impl Handles {
         self.by_subtree.range((subtree, 0)..=(subtree, u64::MAX)).map(|(_, handle)| *handle)
     }
 
+    /// Notes the owner of a subtree before the first request about a handle, so that a later owner gets a reclaim. This
+    /// owner needs none unless it asks. Returns the number of the last round.
+    pub fn begin_use(&mut self, map: &ClusterMap, subtree: SubtreeId) -> u64 {
+        if !self.reclaims.contains_key(&subtree) {
+            let reclaimed_by = self.current_owner(map, subtree);
+            self.reclaims.insert(subtree, ReclaimState { reclaimed_by, ..ReclaimState::default() });
+        }
+        self.last_round
+    }
+
     /// Returns whether the present owner of a subtree knows our handles. If not, marks the reclaim as running.
     pub fn readiness(&mut self, map: &ClusterMap, subtree: SubtreeId) -> Readiness {
         let Some(current_owner) = self.current_owner(map, subtree) else { return Readiness::Unknown };
+        self.begin_use(map, subtree);
         let reclaim = self.reclaims.entry(subtree).or_default();
         if reclaim.reclaimed_by == Some(current_owner) {
-            return Readiness::Ready(reclaim.round);
+            return Readiness::Ready;
         }
         let start = !std::mem::replace(&mut reclaim.is_running, true);
         Readiness::Wait { finished_round: reclaim.finished_round.subscribe(), start }
@@ -271,11 +282,9 @@ impl Handles {
         }
     }
 
-    /// Requires a new reclaim, because the owner still waits for this session. Returns false if a reclaim runs already.
-    pub fn repeat_if_idle(&mut self, subtree: SubtreeId) -> bool {
-        let Some(reclaim) = self.reclaims.get_mut(&subtree).filter(|reclaim| !reclaim.is_running) else { return false };
-        reclaim.repeat();
-        true
+    /// Requires a reclaim as soon as the client has the map of this epoch, because the owner waits for this session.
+    pub fn ask(&mut self, subtree: SubtreeId, epoch: Epoch) {
+        self.asked.entry(subtree).or_insert(epoch);
     }
 
     /// Begins a round, and returns the handles to send. A handle that is added later sees the new round number.
@@ -284,8 +293,9 @@ impl Handles {
     /// this epoch, including those of subtrees that were merged before.
     pub fn begin_round(&mut self, map: &ClusterMap, subtree: SubtreeId) -> Vec<ReclaimedHandle> {
         self.follow_merges(map);
+        self.last_round += 1;
         let reclaim = self.reclaims.entry(subtree).or_default();
-        reclaim.round += 1;
+        reclaim.round = self.last_round;
         reclaim.round_epoch = map.epoch;
         (reclaim.must_repeat, reclaim.is_sending) = (false, true);
         let open = self.numbers(subtree).filter_map(|handle| self.open.get(&handle));
@@ -421,5 +431,27 @@ mod tests {
             handles.insert(ReclaimedHandle { handle, ..ReclaimedHandle::default() }, SubtreeId(subtree));
         }
         assert_eq!(handles.subtrees_with_handles(), [SubtreeId(7), SubtreeId(u64::MAX)]);
+    }
+
+    #[test]
+    fn a_new_epoch_costs_a_reclaim_only_with_handles_or_if_the_owner_asks() {
+        let map_of = |epoch| {
+            let mut map = ClusterMap { epoch: Epoch(epoch), ..ClusterMap::default() };
+            for subtree in 1..=100 {
+                let found = pando_cluster_map::Subtree { epoch: Epoch(epoch), ..Default::default() };
+                map.subtrees.insert(SubtreeId(subtree), found);
+            }
+            map
+        };
+        let mut handles = Handles::default();
+        handles.insert(ReclaimedHandle { handle: 1, ..ReclaimedHandle::default() }, SubtreeId(7));
+        for used in [7, 8] {
+            assert!(matches!(handles.readiness(&map_of(1), SubtreeId(used)), Readiness::Ready));
+        }
+        handles.ask(SubtreeId(9), Epoch(2));
+        assert_eq!(handles.take_due(&map_of(1)), [], "the map of the owner that has asked is not here yet");
+        assert_eq!(handles.take_due(&map_of(2)), [SubtreeId(7), SubtreeId(9)]);
+        handles.ask(SubtreeId(9), Epoch(2));
+        assert_eq!(handles.take_due(&map_of(2)), [], "both reclaims are running");
     }
 }

@@ -94,8 +94,10 @@ pub(crate) struct Session {
     handles: Mutex<Handles>,
     /// The routes that crossings have announced (R16).
     routes: RouteCache,
-    /// This signal wakes the task that starts reclaims. A rank sends it by a Welcome or a keep-alive.
+    /// This signal wakes the task that starts reclaims. A rank sends it by a Welcome.
     reclaim_needed: Notify,
+    /// Says whether the cache has an open file whose lease has run out, and that has no handle yet (R33).
+    has_unprotected_files: OnceLock<Box<dyn Fn() -> bool + Send + Sync>>,
     /// The number of the next handle. Handles are numbered by the client.
     next_handle: AtomicU64,
     /// This lock lets one call at a time announce to the mons that the session will open files.
@@ -151,6 +153,7 @@ impl Session {
             handles: Mutex::default(),
             routes: RouteCache::default(),
             reclaim_needed: Notify::new(),
+            has_unprotected_files: OnceLock::new(),
             next_handle: AtomicU64::new(1),
             announce_lock: tokio::sync::Mutex::default(),
             end_reason: OnceLock::new(),
@@ -247,11 +250,6 @@ impl Session {
         tokio::time::timeout(limit, announcing).await.unwrap_or_else(|elapsed| Err(timed_out(elapsed)))
     }
 
-    /// The number of the last reclaim round of a subtree.
-    fn reclaim_round(&self, subtree: SubtreeId) -> u64 {
-        self.handles.lock().reclaim_round(subtree)
-    }
-
     pub fn start_closing(&self, handle: u64) {
         self.handles.lock().start_closing(handle);
     }
@@ -265,7 +263,7 @@ impl Session {
     pub fn forget_closed_handle(&self, handle: u64, result: &CallResult) -> bool {
         let mut handles = self.handles.lock();
         let subtree = handles.subtree_of(handle);
-        let is_closed = subtree.is_ok_and(|subtree| result.first_send == (subtree, handles.reclaim_round(subtree)));
+        let is_closed = subtree.is_ok_and(|subtree| result.first_send == (subtree, handles.last_round));
         if is_closed {
             handles.remove(handle);
         }

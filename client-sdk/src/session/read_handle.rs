@@ -7,6 +7,7 @@ use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{CloseRequest, OpenFlag, Operation, ReclaimRequest, ReclaimedHandle};
 use pando_proto::{Epoch, Ino, SubtreeId};
+use tokio::time::Instant;
 
 use super::call::Call;
 use super::reclaim::HANDLES_PER_RECLAIM;
@@ -14,6 +15,8 @@ use super::{CallResult, Destination, Session};
 
 /// Time limit for the close of a handle.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait for the handles of files whose leases have run out. By then their lease stream has answered, or failed.
+const LEASED_FILES_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A handle that keeps a file after its removal. Dropping it closes the handle in the background.
 pub(crate) struct ReadHandle {
@@ -61,6 +64,18 @@ impl Session {
                 other => tracing::warn!(error = ?other.err(), "open files have no handles, and go stale if deleted"),
             }
         }
+    }
+
+    /// Sets the question by which reclaims learn that the cache has yet to register an open file.
+    pub fn watch_leased_files(&self, has_unprotected_files: Box<dyn Fn() -> bool + Send + Sync>) {
+        let _ = self.has_unprotected_files.set(has_unprotected_files);
+    }
+
+    /// Returns true while an open file has neither a handle nor a valid lease. After a pause of this process, that file
+    /// may have moved to any subtree, which keeps it only until the end of our reclaim (R33). `since` limits the wait.
+    pub(super) fn awaits_leased_files(&self, since: &mut Option<Instant>) -> bool {
+        self.has_unprotected_files.get().is_some_and(|has_some| has_some())
+            && since.get_or_insert_with(Instant::now).elapsed() < LEASED_FILES_TIMEOUT
     }
 
     /// Notes the epoch in which the session has shared leases in a subtree, or that it has none. After that epoch,

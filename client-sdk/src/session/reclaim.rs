@@ -1,9 +1,10 @@
 //! Reclaims: the client registers its open handles with new owners of subtrees (R19).
 //!
-//! 1. A subtree gets a new owner, a new epoch, or its rank gets a new process. The new owner knows no handles, and
-//!    keeps unlinked files until each session has answered.
+//! 1. A subtree gets a new owner, a new epoch, or its rank gets a new process. The new owner asks each session that may
+//!    have handles there. After a failover it knows none of them, and keeps unlinked files until all have answered.
 //! 2. The client sends its handles in the subtree, in Reclaim requests.
-//! 3. The client ends the reclaim with an empty request, also if it has no handles there.
+//! 3. The client ends the reclaim with an empty request, also if it has no handles there. The owner then closes the
+//!    handles that the client has not named.
 //!
 //! Reclaims run in the background. Only operations by handle wait for them.
 
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_proto::mds::{
-    Operation, OperationResult, ReclaimRequest, ReclaimResponse, ReclaimedHandle, Request, operation::Op,
+    KeepAlive, Operation, OperationResult, ReclaimRequest, ReclaimResponse, ReclaimedHandle, Request, operation::Op,
     operation_result::Result as Answer,
 };
 use pando_proto::{Epoch, Errno, Error, Reason, SubtreeId};
@@ -36,7 +37,7 @@ impl Session {
     /// Starts the reclaims that a new map or a Welcome has made necessary.
     pub(super) fn start_due_reclaims(self: &Arc<Self>) {
         let map = self.map.current();
-        let due = self.handles.lock().take_due(&map, self.client);
+        let due = self.handles.lock().take_due(&map);
         for subtree in due {
             self.start_reclaim(subtree);
         }
@@ -47,15 +48,15 @@ impl Session {
         pando_rpc::spawn(async move { session.shutdown.run_until_stopped(session.reclaim(subtree)).await });
     }
 
-    /// Waits until the owner of a subtree knows our handles. Returns the number of the last reclaim round.
+    /// Waits until the owner of a subtree knows our handles.
     ///
     /// Errors: the map does not have the subtree; the session has ended.
-    pub(super) async fn wait_until_reclaimed(self: &Arc<Self>, subtree: SubtreeId) -> Result<u64, Error> {
+    pub(super) async fn wait_until_reclaimed(self: &Arc<Self>, subtree: SubtreeId) -> Result<(), Error> {
         loop {
             let map = self.map.current();
             let readiness = self.handles.lock().readiness(&map, subtree);
             let mut finished_round = match readiness {
-                Readiness::Ready(reclaim_round) => return Ok(reclaim_round),
+                Readiness::Ready => return Ok(()),
                 Readiness::Unknown => return Err(unknown_subtree_error(subtree)),
                 Readiness::Wait { finished_round, start } => {
                     if start {
@@ -125,20 +126,29 @@ impl Session {
         incarnation: OwnerIncarnation,
         since_epoch: Epoch,
     ) -> NextStep {
-        let mut map = self.map.clone();
+        let next_step = || self.handles.lock().next_step(&self.map.current(), subtree, incarnation, since_epoch);
+        let (mut map, mut unprotected_since) = (self.map.clone(), None);
         loop {
             let change = Arc::clone(&self.handles.lock().changed);
             let changed = change.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            match self.handles.lock().next_step(&map.current(), subtree, incarnation, since_epoch) {
+            let (step, pause) = match next_step() {
+                NextStep::SendEnd if self.awaits_leased_files(&mut unprotected_since) => {
+                    (NextStep::WaitForOthers(Vec::new()), MIN_RETRY_DELAY)
+                }
+                // The last of these files may have got its handle just now.
+                NextStep::SendEnd => (next_step(), MAX_RETRY_DELAY),
+                other => (other, MAX_RETRY_DELAY),
+            };
+            match step {
                 NextStep::WaitForOthers(start) => start.into_iter().for_each(|other| self.start_reclaim(other)),
-                next_step => return next_step,
+                step => return step,
             }
             tokio::select! {
                 () = changed => {}
                 _ = map.changed() => {}
-                () = tokio::time::sleep(MAX_RETRY_DELAY) => {}
+                () = tokio::time::sleep(pause) => {}
             }
         }
     }
@@ -165,16 +175,21 @@ impl Session {
         Ok(())
     }
 
-    /// Handles a keep-alive that names subtrees which wait for this session. The rank may have opened them again, which
-    /// our map does not show yet.
-    pub(super) fn on_awaited(self: &Arc<Self>, subtrees: &[u64]) {
-        let mut is_needed = false;
-        for subtree in subtrees {
-            is_needed |= self.handles.lock().repeat_if_idle(SubtreeId(*subtree));
+    /// Handles the keep-alive of a rank, which names the subtrees that wait for this session.
+    pub(super) fn on_awaited(self: &Arc<Self>, keep_alive: &KeepAlive) {
+        if keep_alive.awaiting.is_empty() {
+            return;
         }
-        if is_needed {
-            self.reclaim_needed.notify_one();
+        let epoch = Epoch(keep_alive.map_epoch);
+        for subtree in &keep_alive.awaiting {
+            self.handles.lock().ask(SubtreeId(*subtree), epoch);
         }
+        if self.map.current().epoch < epoch {
+            // R70: a reduced map skips epochs that nobody waits for. The new map then starts the reclaims.
+            let map = self.map.clone();
+            pando_rpc::spawn(async move { map.wait_for(epoch, MAX_RETRY_DELAY).await.map(drop) });
+        }
+        self.start_due_reclaims();
     }
 
     pub(super) fn apply_reclaim_response(self: &Arc<Self>, subtree: SubtreeId, answer: ReclaimResponse) {
@@ -248,9 +263,8 @@ impl Session {
         }
     }
 
-    /// Adds the handle of a new open file. If the subtree was reclaimed after the first send of the open, the present
-    /// owner may have only the recorded result of the open, and not the handle. Then the client registers the handle
-    /// again.
+    /// Adds the handle of a new open file. A reclaim that has begun since the first send of the open could not name it,
+    /// so the present owner of the file may lack it. Then the client registers the handle again.
     ///
     /// Errors: ESTALE if the file was lost.
     pub async fn keep_handle(

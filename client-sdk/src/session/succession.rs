@@ -96,7 +96,7 @@ impl Session {
         handles.follow_merges(&map);
         for subtree in handles.subtrees_with_handles() {
             match handles.readiness(&map, subtree) {
-                Readiness::Ready(_) => continue,
+                Readiness::Ready => continue,
                 Readiness::Wait { start: true, .. } => self.start_reclaim(subtree),
                 Readiness::Wait { .. } | Readiness::Unknown => {}
             }

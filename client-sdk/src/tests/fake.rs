@@ -57,6 +57,8 @@ struct Inner {
     refused: watch::Sender<u64>,
     /// True if the script answers the empty Reclaim requests. Otherwise the fake rank does.
     scripts_last_reclaim: AtomicBool,
+    /// The last request for a reclaim. Each new stream repeats it.
+    ask: watch::Sender<Option<pando_proto::mds::KeepAlive>>,
     dead: watch::Sender<bool>,
 }
 
@@ -92,6 +94,7 @@ impl Fake {
             refusal: Mutex::new(None),
             refused: watch::Sender::new(0),
             scripts_last_reclaim: AtomicBool::new(false),
+            ask: watch::Sender::new(None),
             dead: watch::Sender::new(false),
         });
         let shutdown = Shutdown::default();
@@ -114,6 +117,12 @@ impl Fake {
 
     pub fn set_incarnation(&self, incarnation: u64) {
         self.inner.incarnation.store(incarnation, Ordering::SeqCst);
+    }
+
+    /// Asks for a reclaim, as a rank does that has opened a subtree by this map.
+    pub fn ask(&self, subtree: u64, map_epoch: u64) {
+        let ask = pando_proto::mds::KeepAlive { awaiting: vec![subtree], map_epoch, lowest_unanswered: 0 };
+        self.inner.ask.send_replace(Some(ask));
     }
 
     /// Lets the script answer the empty Reclaim requests.
@@ -235,8 +244,16 @@ impl Inner {
     async fn run(&self, mut frames: Streaming<ClientFrame>, sender: mpsc::UnboundedSender<server_frame::Frame>) {
         let stream = self.streams.fetch_add(1, Ordering::SeqCst) + 1;
         let mut dead = self.dead.subscribe();
+        let (mut ask, mut is_welcome) = (self.ask.subscribe(), false);
+        ask.mark_changed();
         loop {
             let frame = tokio::select! {
+                biased;
+                _ = ask.changed(), if is_welcome => {
+                    let frame = ask.borrow_and_update().clone().map(server_frame::Frame::KeepAlive);
+                    let _ = frame.map(|frame| sender.send(frame));
+                    continue;
+                }
                 frame = frames.message() => frame,
                 _ = dead.wait_for(|dead| *dead) => return,
             };
@@ -251,6 +268,7 @@ impl Inner {
                         window: self.window,
                     };
                     let _ = sender.send(server_frame::Frame::Welcome(welcome));
+                    is_welcome = true;
                 }
                 Some(client_frame::Frame::Requests(requests)) => {
                     let frame = self.frames.fetch_add(1, Ordering::SeqCst) + 1;

@@ -209,17 +209,16 @@ async fn r19_all_owners_are_asked_before_a_reclaim_ends() {
     [&one, &two].iter().for_each(|fake| fake.script_last_reclaim());
     let (client, map) = fake::client(fake::map(1, &[&one, &two], &[Owned::root(), OTHER]));
     let file = client.open("/x").await.unwrap();
-    two.wait_seen(|seen| reclaims(seen) == [(2, vec![])]).await;
-    one.wait_seen(|seen| reclaims(seen).len() == 1).await;
     map.send_replace(Arc::new(fake::map(
         2,
         &[&one, &two],
         &[Owned::root(), Owned { epoch: OTHER.epoch + 1, ..OTHER }],
     )));
-    let told = reclaims(&two.wait_seen(|seen| reclaims(seen).len() >= 3).await);
-    let [_, (2, handles), (2, last)] = &told[..] else { panic!("{told:?}") };
+    two.ask(2, 2);
+    let told = reclaims(&two.wait_seen(|seen| reclaims(seen).len() >= 2).await);
+    let [(2, handles), (2, last)] = &told[..] else { panic!("{told:?}") };
     assert_eq!((handles.len(), last.len()), (1, 0), "named before it is said that there are no more");
-    assert_eq!(reclaims(&one.seen()).last(), Some(&(1, handles.clone())), "the owner that has it no more said so");
+    assert_eq!(reclaims(&one.seen())[0], (1, handles.clone()), "the owner that has it no more said so");
     assert_eq!(file.read_at(0, 4).await.unwrap(), "data");
     assert_eq!(two.seen().last().unwrap().request.subtree, 2);
     file.close().await.unwrap();
@@ -238,20 +237,19 @@ async fn r19_an_unreachable_owner_blocks_no_reads_of_other_subtrees() {
     [&one, &two].iter().for_each(|fake| fake.script_last_reclaim());
     let (client, map) = fake::client(fake::map(1, &[&one, &two], &[Owned::root(), OTHER]));
     let file = client.open("/x").await.unwrap();
-    two.wait_seen(|seen| reclaims(seen) == [(2, vec![])]).await;
-    one.wait_seen(|seen| reclaims(seen).len() == 1).await;
     release.send_replace(false);
     map.send_replace(Arc::new(fake::map(
         2,
         &[&one, &two],
         &[Owned::root(), Owned { epoch: OTHER.epoch + 1, ..OTHER }],
     )));
-    one.wait_seen(|seen| reclaims(seen).len() >= 3).await;
+    two.ask(2, 2);
+    one.wait_seen(|seen| reclaims(seen).len() >= 2).await;
     assert_eq!(file.read_at(0, 4).await.unwrap(), "data", "its owner is the same as before");
-    assert_eq!(reclaims(&two.seen()), [(2, vec![])], "R19: not before the other has answered");
+    assert_eq!(reclaims(&two.seen()), [], "R19: not before the other has answered");
     release.send_replace(true);
-    two.wait_seen(|seen| reclaims(seen) == [(2, vec![]), (2, vec![])]).await;
-    assert!(reclaims(&one.seen())[1..].iter().all(|(_, handles)| handles.len() == 1));
+    two.wait_seen(|seen| reclaims(seen) == [(2, vec![])]).await;
+    assert_eq!(reclaims(&one.seen())[..2], [(1, vec![1]), (1, vec![1])]);
     file.close().await.unwrap();
 }
 
@@ -337,25 +335,20 @@ async fn only_operations_by_handle_wait_for_a_reclaim() {
 }
 
 #[tokio::test]
-async fn r19_each_new_owner_gets_a_reclaim_also_without_handles() {
+async fn r19_without_handles_only_an_owner_that_asks_gets_a_reclaim() {
     let (one, two) = (plain(0).await, plain(1).await);
     [&one, &two].iter().for_each(|fake| fake.script_last_reclaim());
     let third = Owned { subtree: 3, root: 300, owner: 1, ..OTHER };
     let (_client, map) = fake::client(fake::map(1, &[&one, &two], &[Owned::root(), OTHER, third]));
-    one.wait_seen(|seen| reclaims(seen) == [(1, vec![])]).await;
-    two.wait_seen(|seen| seen.len() == 2).await;
-    // Subtree 2 gets a new epoch, subtree 3 a new owner.
+    // Subtree 2 gets a new epoch, subtree 3 a new owner. That one asks before the client has its map.
+    one.ask(3, 2);
     let moved = [Owned::root(), Owned { epoch: 8, ..OTHER }, Owned { owner: 0, epoch: 8, ..third }];
     map.send_replace(Arc::new(fake::map(2, &[&one, &two], &moved)));
-    let at_one = one.wait_seen(|seen| seen.len() == 2).await;
-    let at_two = two.wait_seen(|seen| seen.len() == 3).await;
-    assert_eq!(reclaims(&at_one)[1], (3, vec![]));
-    assert_eq!(reclaims(&at_two)[2], (2, vec![]));
-    // A change that needs no reclaim causes no request.
-    map.send_replace(Arc::new(fake::map(3, &[&one, &two], &moved)));
-    map.send_replace(Arc::new(fake::map(4, &[&one, &two], &[Owned { epoch: 2, ..Owned::root() }, moved[1], moved[2]])));
-    one.wait_seen(|seen| seen.len() == 3).await;
-    assert_eq!((reclaims(&one.seen())[2].0, two.seen().len()), (1, 3));
+    assert_eq!(reclaims(&one.wait_seen(|seen| !seen.is_empty()).await), [(3, vec![])]);
+    map.send_replace(Arc::new(fake::map(3, &[&one, &two], &[Owned { epoch: 2, ..Owned::root() }, moved[1], moved[2]])));
+    one.ask(1, 3);
+    assert_eq!(reclaims(&one.wait_seen(|seen| seen.len() == 2).await)[1], (1, vec![]));
+    assert!(two.seen().is_empty());
 }
 
 #[tokio::test]
@@ -411,12 +404,11 @@ async fn r19_a_reclaim_does_not_reopen_a_closing_handle() {
     fake.script_last_reclaim();
     let (client, _map) = fake.client();
     let (closed, kept) = (client.open("/x").await.unwrap(), client.open("/y").await.unwrap());
-    fake.wait_seen(|seen| !reclaims(seen).is_empty()).await;
     fake.set_incarnation(2);
     closed.close().await.unwrap();
-    let seen = fake.wait_seen(|seen| reclaims(seen).len() == 3).await;
+    let seen = fake.wait_seen(|seen| reclaims(seen).len() == 2).await;
     let told: Vec<_> = reclaims(&seen).into_iter().map(|(_, handles)| handles).collect();
-    assert_eq!(told, [vec![], vec![2], vec![]]);
+    assert_eq!(told, [vec![2], vec![]]);
     kept.close().await.unwrap();
 }
 

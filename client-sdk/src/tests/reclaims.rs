@@ -35,8 +35,8 @@ async fn r19_each_reclaim_ends_with_an_empty_request() {
         let told = seen.iter().filter_map(|seen| Some((seen.stream, reclaim(seen)?.handles.len())));
         told.collect()
     };
-    let seen = fake.wait_seen(|seen| reclaims(seen).len() >= 3).await;
-    assert_eq!(reclaims(&seen), [(1, 0), (2, 1), (2, 0)], "all handles, then that there are no more");
+    let seen = fake.wait_seen(|seen| reclaims(seen).len() >= 2).await;
+    assert_eq!(reclaims(&seen), [(2, 1), (2, 0)], "all handles, then that there are no more");
     file.close().await.unwrap();
 }
 
@@ -64,6 +64,7 @@ async fn open_across_takeover(options: &mut OpenOptions, creates: bool) -> Resul
     let taking_over = async {
         fake.wait_seen(|seen| seen.iter().any(|seen| matches!(op(seen), Op::Open(_)))).await;
         map.send_replace(Arc::new(map_of(2)));
+        fake.ask(1, 2);
     };
     let (file, ()) = tokio::join!(options.read(true).write(true).open(&client, "/x"), taking_over);
     assert_eq!(file.map_err(|error| error.errno())?.read_at(0, 4).await.unwrap(), "data");
@@ -87,6 +88,7 @@ async fn an_idle_client_keeps_a_stream_open() {
     let (_client, map) = fake::client(unowned);
 
     map.send_replace(Arc::new(fake.map(3)));
+    fake.ask(1, 3);
     let seen = fake.wait_seen(|seen| !seen.is_empty()).await;
     assert_eq!(reclaim(&seen[0]).map(|reclaim| reclaim.handles.len()), Some(0));
 }
@@ -106,7 +108,10 @@ async fn r19_a_rank_that_still_waits_gets_another_reclaim() {
     fake.script_last_reclaim();
     let (client, _map) = fake.client();
     let reclaims = |seen: &[Seen]| seen.iter().filter(|seen| reclaim(seen).is_some()).count();
+    fake.ask(1, 1);
     fake.wait_seen(|seen| reclaims(seen) == 1).await;
+    // The answer to the reclaim arrives before this one.
+    client.read("/x").await.unwrap();
     client.metadata("/x").await.unwrap();
     fake.wait_seen(|seen| reclaims(seen) == 2).await;
 }
@@ -124,6 +129,7 @@ async fn r9_an_interrupted_reclaim_frees_its_request_number() {
     })
     .await;
     fake.script_last_reclaim();
+    fake.ask(1, 1);
     let (client, _map) = fake.client();
 
     fake.wait_seen(|seen| seen.iter().any(|seen| seen.stream == 2)).await;

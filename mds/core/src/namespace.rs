@@ -372,8 +372,8 @@ impl Namespace {
         self.blocked.values().all(|busy| *busy == BlockReason::Purge)
     }
 
-    /// Continues the namespace under a new epoch of its subtree; all its batches must be durable. Handles are dropped,
-    /// and their sessions reclaim them (R19). Fetches that are under way install nothing.
+    /// Continues the namespace under a new epoch of its subtree; all its batches must be durable. Handles are dropped:
+    /// the next owners inherit them (R19). Fetches that are under way install nothing.
     pub fn begin_epoch(&mut self) {
         debug_assert!(self.cache.is_clean(), "R11: drained before the epoch changes");
         debug_assert!(self.locks.is_empty(), "R18: transactions ended before the epoch changes");
@@ -433,7 +433,7 @@ impl Namespace {
         self.handles.close_session(client)
     }
 
-    /// Begins the grace period after a takeover: no orphan is deleted until all sessions have reclaimed their handles
+    /// Begins the grace period after a failover: no orphan is deleted until all sessions have reclaimed their handles
     /// or ended (R19).
     pub fn begin_grace(&mut self) {
         self.grace = true;

@@ -26,7 +26,7 @@ fn map_after_move(move_id: u64) -> ClusterMap {
 }
 
 fn frame(move_id: u64, number: u64, last: bool) -> ImportFrame {
-    ImportFrame { subtree: CHILD.0, epoch: 3, move_id, items: Vec::new(), last, number }
+    ImportFrame { subtree: CHILD.0, epoch: 3, move_id, last, number, ..ImportFrame::default() }
 }
 
 fn take(imports: &Imports, frame: ImportFrame) -> Result<bool, Error> {
@@ -95,7 +95,7 @@ fn bodies(subtree: SubtreeId, number: u64, count: u64) -> ImportFrame {
         let ino = Ino((subtree.0 << 40) + number * 1000 + at + 1).0;
         CacheItem { item: Some(Item::Body(CachedRecord { ino, record: Some(record) })) }
     };
-    ImportFrame { subtree: subtree.0, epoch: 3, move_id: 7, items: (0..count).map(body).collect(), last: false, number }
+    ImportFrame { subtree: subtree.0, items: (0..count).map(body).collect(), ..frame(7, number, false) }
 }
 
 #[tokio::test]

@@ -66,11 +66,15 @@ impl SessionSubscriptions {
         }
     }
 
-    /// Records that the subtree waits until these sessions have registered their handles (R19).
+    /// Records that the subtree waits until these sessions have registered their handles, and asks them for that (R19).
     pub fn awaits(&self, clients: impl Iterator<Item = ClientId>) {
         let mut sessions = self.sessions.0.lock();
         for client in clients {
-            sessions.entry(client).or_default().awaited.insert(self.subtree);
+            let state = sessions.entry(client).or_default();
+            state.awaited.insert(self.subtree);
+            if let Some(stream) = state.stream.upgrade() {
+                stream.ask_for_handles(self.subtree);
+            }
         }
     }
 

@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use actix::Addr;
 use pando_cluster_map::subtree_limit::full_map_error;
-use pando_proto::mds::Target;
+use pando_proto::mds::{OpenFiles, OpenHandle, Target};
 use pando_proto::mon::SplitSubtreeRequest;
-use pando_proto::{Epoch, Error, Reason, SubtreeId};
+use pando_proto::{Epoch, Error, Ino, Reason, SubtreeId};
 use pando_rpc::Retry;
 
 use super::context::RankContext;
@@ -29,7 +29,7 @@ use crate::backends::Io;
 use crate::command::CommandReply;
 use crate::ownership::Ownership;
 use crate::subtree::{
-    DirectoryLocation, Freeze, FreezeToken, Release, ResolveDirectory, SplitPoint, Subtree, Thaw, ask,
+    DirectoryLocation, Freeze, FreezeToken, Release, Released, ResolveDirectory, SplitPoint, Subtree, Thaw, ask,
 };
 pub(super) use merge::merge;
 pub(super) use move_subtree::{millis, move_subtree, wanted_move};
@@ -277,14 +277,13 @@ impl OwnershipChange {
         decided
     }
 
-    /// Divides the cache after the map has accepted the split. Returns the part of the remaining subtree.
+    /// Divides the cache and the open files after the map has accepted the split. Returns the part of the remaining subtree.
     async fn split_cache(&self, split_point: &SplitPoint, child: SubtreeId, epoch: Epoch) -> Option<WarmCache> {
         self.await_map(epoch).await;
-        let Ok(released) = ask(&self.address, Release).await else {
+        let Ok(Released { namespace: mut whole, mut open_files, .. }) = ask(&self.address, Release).await else {
             self.context.warm_caches.put(split_point.ino, None);
             return None;
         };
-        let mut whole = released.namespace;
         let map = self.context.deps.map.current();
         let own = Ownership { subtree: child, epoch: Epoch(1), root: split_point.ino };
         let mut splitting =
@@ -295,9 +294,16 @@ impl OwnershipChange {
         let mut child_cache = whole.finish_split(splitting);
         child_cache.begin_epoch();
         whole.begin_epoch();
-        self.context.warm_caches.put(split_point.ino, Some((child, child_cache)));
+        let is_below = |handle: &mut OpenHandle| split_point.open_inodes.contains(&Ino(handle.ino));
+        let handles = open_files.handles.extract_if(.., is_below).collect();
+        // A session whose open files are not all known may have some in either subtree.
+        let (unknown_sessions, silent_sessions) =
+            (open_files.unknown_sessions.clone(), open_files.silent_sessions.clone());
+        let of_child = OpenFiles { handles, unknown_sessions, silent_sessions };
+        let warm = WarmCache { epoch: own.epoch, namespace: child_cache, open_files: of_child };
+        self.context.warm_caches.put(split_point.ino, Some((child, warm)));
         // R11: the split has raised the epoch by one. If the epoch is higher by now, the cache is not used.
-        Some(WarmCache { epoch: Epoch(self.own.epoch.0 + 1), namespace: whole })
+        Some(WarmCache { epoch: Epoch(self.own.epoch.0 + 1), namespace: whole, open_files })
     }
 }
 

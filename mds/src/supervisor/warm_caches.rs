@@ -6,14 +6,12 @@ use std::rc::Rc;
 
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::Namespace;
+use pando_proto::mds::OpenFiles;
 use pando_proto::{Epoch, Ino, SubtreeId};
 use tokio::sync::Notify;
 
 use crate::deps::RankDeps;
 use crate::ownership::ownership;
-
-/// Epoch of a subtree that was just split off.
-const FIRST_EPOCH: Epoch = Epoch(1);
 
 /// Caches of subtrees that were just split off, or that others were merged into, until the subtrees are opened. Clones
 /// share them.
@@ -25,7 +23,7 @@ struct Inner {
     /// Roots of subtrees that are about to appear in the map. They are not opened before their cache is here.
     expected: RefCell<BTreeSet<Ino>>,
     /// Caches of subtrees that were split off.
-    split_off: RefCell<BTreeMap<SubtreeId, Namespace>>,
+    split_off: RefCell<BTreeMap<SubtreeId, WarmCache>>,
     /// Notified when the outcome of an expected split is known.
     changed: Notify,
     /// Subtrees into which another one is being merged. They are not opened before the merge has an outcome.
@@ -40,6 +38,8 @@ struct Inner {
 pub(crate) struct WarmCache {
     pub epoch: Epoch,
     pub namespace: Namespace,
+    /// The files that were open at the end of the previous epoch (R19).
+    pub open_files: OpenFiles,
 }
 
 /// Guard of a merge that is about to be proposed. The parent is not opened while the guard exists.
@@ -69,7 +69,7 @@ impl WarmCaches {
     }
 
     /// Ends the wait for a split, with the new subtree and its cache if there are any.
-    pub fn put(&self, root: Ino, cache: Option<(SubtreeId, Namespace)>) {
+    pub fn put(&self, root: Ino, cache: Option<(SubtreeId, WarmCache)>) {
         self.0.expected.borrow_mut().remove(&root);
         self.0.split_off.borrow_mut().extend(cache);
         self.0.changed.notify_one();
@@ -105,14 +105,13 @@ impl WarmCaches {
 
     /// Takes the cache of a subtree that was split off.
     pub fn take_split_off(&self, subtree: SubtreeId) -> Option<WarmCache> {
-        let namespace = self.0.split_off.borrow_mut().remove(&subtree)?;
-        Some(WarmCache { epoch: FIRST_EPOCH, namespace })
+        self.0.split_off.borrow_mut().remove(&subtree)
     }
 
     /// Drops caches whose epoch is over: a cache that was not used in its epoch is never used.
     pub fn forget_missed(&self, map: &ClusterMap, deps: &RankDeps) {
         let epoch_of = |subtree| ownership(map, subtree, deps.rank, deps.incarnation).map(|own| own.epoch);
-        self.0.split_off.borrow_mut().retain(|subtree, _| epoch_of(*subtree) == Some(FIRST_EPOCH));
+        self.0.split_off.borrow_mut().retain(|subtree, warm| epoch_of(*subtree) == Some(warm.epoch));
         // The map of a merge may still be on its way.
         let mut merged = self.0.merged.borrow_mut();
         merged.retain(|subtree, warm| epoch_of(*subtree).is_some_and(|epoch| epoch <= warm.epoch));

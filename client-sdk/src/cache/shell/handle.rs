@@ -105,7 +105,13 @@ impl Cache {
         let guarded = Mutex::new(Guarded { state, io: CacheIo::default() });
         let read_ahead_memory = read_ahead::memory_for(options.bytes);
         let scratch_memory = scratch::memory_for(options.bytes);
-        Self(Arc::new(CacheParts { client, outer, guarded, read_ahead_memory, scratch_memory, changed: Notify::new() }))
+        let changed = Notify::new();
+        let parts = Arc::new(CacheParts { client, outer, guarded, read_ahead_memory, scratch_memory, changed });
+        let weak = Arc::downgrade(&parts);
+        let has_unprotected_files =
+            move || weak.upgrade().is_some_and(|parts| Self(parts).lock().has_unprotected_files());
+        parts.client.session().watch_leased_files(Box::new(has_unprotected_files));
+        Self(parts)
     }
 
     /// Returns the client of the session.

@@ -102,6 +102,18 @@ impl CacheState {
         unregistered_files_in(self, &running.held)
     }
 
+    /// Returns true if an open file has neither a handle nor a lease with time, so that no rank may know of it (R33).
+    pub fn has_unprotected_files(&self) -> bool {
+        let now = self.now();
+        let mut leases =
+            self.open.iter().filter(|(_, open)| !open.has_handle).filter_map(|(ino, _)| self.lease_of(*ino));
+        leases.any(|lease| {
+            let Some(stream) = self.streams.get(&lease.subtree) else { return false };
+            let until = if lease.grant.exclusive { stream.exclusive_until } else { stream.shared_until };
+            now >= lease.ends_at.map_or(until, |end| end.min(until))
+        })
+    }
+
     /// Ends or downgrades the leases of a recall, and answers it.
     pub fn finish_recall(&mut self, running: &RunningRecall) {
         let RunningRecall { subtree, recall, held, .. } = running;

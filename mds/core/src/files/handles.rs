@@ -1,4 +1,7 @@
-//! Open handles of sessions. They are in memory only; clients register them again after a restart (R19).
+//! Open handles of sessions. They are in memory only: they travel with their subtree, and clients register them again
+//! after a failover (R19).
+
+mod travel;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -57,6 +60,8 @@ pub(crate) enum HandleChange {
     Open(ClientId, u64, Handle),
     Close(ClientId, u64, WriterEnd),
     Granted(ClientId, u64),
+    /// The session has named a handle that came from the previous owner.
+    Confirmed(ClientId, u64),
     Orphan(Ino),
     /// An orphan has got a name (R98).
     Named(Ino),
@@ -75,6 +80,8 @@ pub(crate) struct Handles {
     writers: BTreeSet<(ClientId, u64)>,
     /// The handles of programs that run (R89).
     programs: BTreeSet<(Ino, ClientId, u64)>,
+    /// The handles from the previous owner that their sessions have not named yet.
+    unconfirmed: BTreeSet<(ClientId, u64)>,
     total: usize,
     /// The sizes of the open files without a name, and their sum (R119).
     unnamed: FxHashMap<Ino, u64>,
@@ -196,6 +203,9 @@ impl Handles {
                 self.writers.insert((client, number));
                 self.inodes.entry(handle.ino).or_default().granted += 1;
             }
+            HandleChange::Confirmed(client, number) => {
+                self.unconfirmed.remove(&(client, number));
+            }
             HandleChange::Orphan(ino) | HandleChange::Named(ino) => {
                 if let Some(count) = self.inodes.get_mut(&ino) {
                     count.is_orphan = matches!(change, HandleChange::Orphan(_));
@@ -235,7 +245,7 @@ impl Handles {
             }));
         }
         handles.sort_unstable_by_key(|one| (one.client, one.handle));
-        Holders { handles, append: (count.append_end, count.appends_known) }
+        Holders { handles, append: (count.append_end, count.appends_known), silent: Vec::new() }
     }
 
     /// Sessions with handles, in order.
@@ -285,6 +295,7 @@ impl Handles {
         }
         self.total -= 1;
         self.writers.remove(&(client, number));
+        self.unconfirmed.remove(&(client, number));
         self.programs.remove(&(handle.ino, client, number));
         let count = self.inodes.get_mut(&handle.ino)?;
         count.open -= 1;

@@ -50,6 +50,10 @@ pub(crate) struct EndedWriters {
 }
 
 impl EndedWriters {
+    pub fn contains(&self, ino: Ino) -> bool {
+        self.ends.contains_key(&ino)
+    }
+
     fn add(&mut self, ino: Ino, end: WriterEnd) {
         match self.ends.get_mut(&ino) {
             // A read finds the mark whose end is known already.

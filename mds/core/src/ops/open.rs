@@ -1,10 +1,11 @@
 //! open(2).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use pando_proto::mds::{FileKind, OpenRequest, OpenResponse};
-use pando_proto::{ClientId, Errno, Ino};
+use pando_proto::{ClientId, Errno, Error, Ino, Reason};
 
 use super::create::{NewMode, create_inode, create_unnamed};
 use super::flag;
@@ -72,6 +73,11 @@ fn check_request(view: &View<'_>, request: &OpenRequest) -> OpResult<()> {
     let client = view.ctx.client;
     if client == ClientId(0) || request.handle == 0 {
         return Err(invalid("open needs a session and a handle number; without one use ReadFile and WriteFile"));
+    }
+    // R19: the answer of the previous owner was lost. The end of the session's reclaim closes that handle.
+    if view.ns.handles.is_unconfirmed(client, request.handle) {
+        let error = Error::new(Reason::Unavailable, "this session's handles are being reclaimed: repeat the open");
+        return Err(error.retry_after(Duration::from_millis(20)).into());
     }
     if view.ns.handles.get(client, request.handle).is_some() {
         return Err(invalid("the handle number is in use in this session"));

@@ -1,4 +1,4 @@
-//! Registration of open handles after a restart of the rank (R19).
+//! Registration of open handles with a new owner of their subtree (R19).
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,13 @@ fn reclaim(view: &mut View<'_>, client: ClientId, reclaimed: &ReclaimedHandle) -
     // The handle may have to be registered in the subtree that gets the inode, if that one was opened anew meanwhile.
     view.check_not_locked(ino)?;
     if let Some(handle) = view.ns.handles.get(client, reclaimed.handle) {
-        return Ok(if handle.ino == ino { Found::Here } else { Found::Lost });
+        if handle.ino != ino {
+            return Ok(Found::Lost);
+        }
+        if view.ns.handles.is_unconfirmed(client, reclaimed.handle) {
+            view.change_handle(HandleChange::Confirmed(client, reclaimed.handle));
+        }
+        return Ok(Found::Here);
     }
     match view.owner(ino) {
         Ok(None) => {}

@@ -77,6 +77,8 @@ pub struct Served {
     next_batch: u64,
     /// Sessions that have not reclaimed their handles.
     awaited: BTreeSet<u64>,
+    /// Those of them whose handles were lost in a failover.
+    unknown: BTreeSet<u64>,
     pub export: Option<(Export, Vec<CacheItem>)>,
     waiters: u64,
 }
@@ -126,8 +128,8 @@ pub enum Answer {
 
 impl Served {
     fn new(ns: Namespace) -> Self {
-        let (pending, awaited) = (VecDeque::new(), BTreeSet::new());
-        Self { ns, map: Arc::default(), pending, counted_in: None, next_batch: 1, awaited, export: None, waiters: 0 }
+        let (map, pending, awaited, unknown) = Default::default();
+        Self { ns, map, pending, unknown, counted_in: None, next_batch: 1, awaited, export: None, waiters: 0 }
     }
 }
 

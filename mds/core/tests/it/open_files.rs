@@ -129,6 +129,51 @@ fn a_lost_session_gives_its_files_up() {
 }
 
 #[test]
+fn r19_the_next_owner_keeps_inherited_handles_until_a_reclaim_leaves_them_out() {
+    let mut rig = Rig::new(config());
+    let [a, b, c] = ["a", "b", "c"].map(|name| Ino(rig.write(name, b"x").ino));
+    for (handle, name) in [(1, "a"), (2, "b"), (3, "c")] {
+        rig.open(name, handle, R | W);
+    }
+    rig.ok(unlink("a"));
+    rig.flush();
+    let inherited = rig.ns.open_handles();
+    let client = ClientId(inherited[0].state.unwrap().client_id);
+    rig.ns = Namespace::new(config());
+    assert!(rig.ns.inherit_handles(&inherited).is_empty());
+    assert_eq!(rig.ns.open_handles(), inherited);
+    rig.ok(unlink("b"));
+    rig.remove_orphan(a);
+    rig.flush();
+    assert!(rig.inode(a).is_some() && rig.inode(b).is_some());
+
+    // The client has never got the answers for the handles 2 and 3, and repeats one of these opens.
+    let target = Some(Target { base: 0, path: "c".into() });
+    let repeated = Op::Open(OpenRequest { target, handle: 3, flags: R, ..OpenRequest::default() });
+    assert_eq!(rig.errno(repeated), pando_proto::Error::new(pando_proto::Reason::Unavailable, "").errno);
+    rig.ok(Op::Reclaim(ReclaimRequest { handles: vec![ReclaimedHandle { handle: 1, ino: a.0, flags: R | W }] }));
+    assert_eq!(rig.ns.close_unconfirmed(client), [b, c]);
+    rig.open("c", 3, R);
+    rig.remove_orphan(b);
+    assert_eq!(data(&mut rig, 1), &b"x"[..]);
+    rig.ok(close(1));
+    rig.flush();
+    assert!(rig.inode(a).is_none() && rig.inode(b).is_none());
+}
+
+#[test]
+fn r19_one_number_for_two_files_leaves_the_session_unknown() {
+    let of = |ino| OpenHandle {
+        state: Some(HandleState { client_id: 5, handle: 1, flags: R, ..HandleState::default() }),
+        ino,
+        ..OpenHandle::default()
+    };
+    let mut ns = Namespace::new(config());
+    assert_eq!(ns.inherit_handles(&[of(10), of(11)]), [ClientId(5)].into());
+    assert_eq!(ns.open_handles(), []);
+}
+
+#[test]
 fn after_a_restart_nothing_unlinked_goes_before_the_sessions_came_back() {
     let mut rig = Rig::new(config());
     let (a, b) = (Ino(rig.write("a", b"a").ino), Ino(rig.write("b", b"b").ino));

@@ -70,8 +70,9 @@ impl LoadReport {
     ) {
         self.gauge.turn(operations, now.saturating_sub(began), namespace.usage().inodes);
         // Sessions are only removed after the takeover, so an equal number means the same sessions.
-        if self.awaited_sessions.replace(reclaims.len()) != Some(reclaims.len()) {
-            self.gauge.awaits(reclaims.clients());
+        let unknown = reclaims.unknown();
+        if self.awaited_sessions.replace(unknown.len()) != Some(unknown.len()) {
+            self.gauge.awaits(unknown.iter().copied());
         }
         if namespace.take_refused_transfer() {
             self.gauge.note_refused_transfer(now);

@@ -1,7 +1,10 @@
 //! Search for the directory at which a subtree is to be split. The search runs also while the subtree is frozen.
 
-use pando_mds_core::api::{Located, Outcome as Decided};
-use pando_proto::{ClientId, Error, Reason};
+use std::collections::BTreeSet;
+
+use pando_mds_core::api::{Fetch, Located, Outcome as Decided};
+use pando_proto::{ClientId, Error, Ino, Reason, SubtreeId};
+use smallvec::SmallVec;
 
 use crate::results::crossings_to_proto;
 use crate::subtree::actor::Subtree;
@@ -27,11 +30,12 @@ impl Subtree {
                 Some(crossing) => (Ok(DirectoryLocation::Elsewhere(crossing)), job),
                 None => (Err(Error::new(Reason::Internal, "a crossing that leads nowhere")), job),
             },
-            Located::Directory { ino, parent_dir, name, path_hint, .. } => match self.namespace.children_below(ino) {
-                Ok(adopted) => {
+            Located::Directory { ino, parent_dir, name, path_hint, .. } => match self.contents_below(ino) {
+                Ok((adopted, open_inodes)) => {
                     let own_path = self.view.map.subtrees.get(&self.own.subtree).map_or(&b""[..], |own| &own.path_hint);
                     let path_hint = [own_path.strip_suffix(b"/").unwrap_or(own_path), b"/", &path_hint[..]].concat();
-                    let split_point = SplitPoint { ino, parent_dir, name, path_hint: path_hint.into(), adopted };
+                    let split_point =
+                        SplitPoint { ino, parent_dir, name, path_hint: path_hint.into(), adopted, open_inodes };
                     (Ok(DirectoryLocation::Here(split_point)), job)
                 }
                 Err(fetches) => return Some((job, Decided::Missing(fetches))),
@@ -42,5 +46,10 @@ impl Subtree {
             let _ = reply.send(found);
         }
         None
+    }
+
+    /// Returns the child subtrees and the open inodes below a directory, or the records that are missing.
+    fn contents_below(&mut self, dir: Ino) -> Result<(Vec<SubtreeId>, BTreeSet<Ino>), SmallVec<Fetch, 2>> {
+        Ok((self.namespace.children_below(dir)?, self.namespace.open_inodes_below(dir)?))
     }
 }

@@ -83,7 +83,7 @@ impl Subtree {
     /// Asks the participants of a transaction to prepare.
     pub(super) fn send_prepare(&mut self, id: TransactionId) {
         let Some((plan, job)) = self.transactions.plan(id) else { return };
-        let holders = plan.transferred_inode().map(|ino| self.namespace.holders(ino)).unwrap_or_default();
+        let holders = plan.transferred_inode().map(|ino| self.holders_of(ino)).unwrap_or_default();
         let job = job.and_then(|job| self.jobs.parked(job));
         let round = plan.round(job, &holders, &self.deps, &self.view.map);
         self.tasks

@@ -133,7 +133,7 @@ impl Subtree {
                 });
             }
             Directory::None | Directory::Root(_) => {
-                let response = prepared_response(&ready, self.own.epoch, |ino| self.namespace.holders(ino));
+                let response = prepared_response(&ready, self.own.epoch, |ino| self.holders_of(ino));
                 let effects = self.transactions.prepare_participant(prepare, ready, response, reply);
                 self.apply_transaction_effects(effects);
             }

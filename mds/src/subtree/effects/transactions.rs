@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pando_cluster_map::{Decision, TransactionId};
 use pando_mds_core::api::{Done, Outcome, Reads};
+use pando_mds_core::cross_subtree::Holders;
 use pando_proto::mds::{OperationResult, RenameResponse, operation_result};
 use pando_proto::{ClientId, Error, Ino, Reason};
 
@@ -85,6 +86,11 @@ impl Subtree {
         self.start_job(Work::ApplyDecision(id));
     }
 
+    /// Returns the sessions that have an inode open, or may have, for its transfer to another subtree (R19, R33).
+    pub(in crate::subtree) fn holders_of(&self, ino: Ino) -> Holders {
+        Holders { silent: self.silent_sessions().collect(), ..self.namespace.holders(ino) }
+    }
+
     /// Applies a decision to the namespace.
     pub(in crate::subtree) fn run_decision(&mut self, id: TransactionId) -> Outcome {
         let context = self.internal_context();
@@ -92,6 +98,9 @@ impl Subtree {
             let error = Error::new(Reason::Internal, "R18: the transaction of a decision has ended before");
             return Outcome::Done(Done::unchanged(Err(error), Reads::new()));
         };
+        if is_committed {
+            self.reclaims.await_silent(holders.silent.iter().copied(), &mut self.namespace);
+        }
         self.namespace.apply_decision(record, is_committed, holders, &context)
     }
 

@@ -1,6 +1,7 @@
 //! Removal of orphans: unlinked inodes that nobody has open any more (I7, R19).
 //!
-//! 1. A takeover finds the orphans of the previous epoch. Sessions may still have them open, so a grace period begins.
+//! 1. A takeover finds the orphans of the previous epoch. After a failover, nobody knows who has them open, so a grace
+//!    period begins.
 //! 2. The grace period ends when all sessions have registered their handles, and no silent holder of leases is left.
 //! 3. A job removes each orphan. The job leaves an orphan alone that is open again.
 //! 4. If a removal fails, all removals pause. The failed orphan is tried again after the others.

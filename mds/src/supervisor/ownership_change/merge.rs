@@ -17,6 +17,7 @@ use pando_proto::{Epoch, Error, Reason, SubtreeId};
 use super::{ChangeRefused, FreezeGuard, NODES_PER_SLICE, OwnershipChange, StateAfterRefusal};
 use crate::background::within_page_time;
 use crate::command::CommandReply;
+use crate::imported_caches::join_open_files;
 use crate::results::{error_of, is_error, not_served};
 use crate::subtree::{Call, CheckCounted, CheckKept, MapChanged, Release, Released, Subtree, ask};
 use crate::supervisor::warm_caches::WarmCache;
@@ -152,18 +153,20 @@ impl OwnershipChange {
     /// Joins both caches after the map has accepted the merge. Returns `None` if the parent's cache is gone, or is
     /// from another epoch than the merge.
     async fn join_caches(&self, parent: &Addr<Subtree>, parent_epoch: Epoch) -> Option<WarmCache> {
-        let Released { own, namespace: mut whole } = ask(parent, Release).await.ok()?;
+        let Released { own, namespace: mut whole, mut open_files } = ask(parent, Release).await.ok()?;
         let child = ask(&self.address, Release).await.ok().filter(|child| child.own == self.own);
         if own.epoch != parent_epoch {
             return None;
         }
-        let mut joining = whole.begin_merge(child?.namespace);
+        let Released { namespace: child, open_files: of_child, .. } = child?;
+        join_open_files(&mut open_files, of_child);
+        let mut joining = whole.begin_merge(child);
         while whole.merge_slice(&mut joining, NODES_PER_SLICE) {
             tokio::task::yield_now().await;
         }
         whole.finish_merge(joining);
         whole.begin_epoch();
         // R11: the merge has raised the epoch by one. If the epoch is higher by now, the cache is not used.
-        Some(WarmCache { epoch: Epoch(parent_epoch.0 + 1), namespace: whole })
+        Some(WarmCache { epoch: Epoch(parent_epoch.0 + 1), namespace: whole, open_files })
     }
 }

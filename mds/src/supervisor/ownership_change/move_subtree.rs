@@ -1,14 +1,14 @@
 //! Move of a subtree to another rank (R12).
 //!
 //! The cache is copied while the subtree is served. Further rounds send what changed meanwhile. Only the few last
-//! changes are sent while the subtree is frozen.
+//! changes, and the open files, are sent while the subtree is frozen.
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use pando_cluster_map::{ClusterMap, settings};
-use pando_proto::mds::{CacheItem, ImportFrame};
+use pando_proto::mds::{ImportFrame, OpenFiles};
 use pando_proto::mon::{CommitMoveRequest, FinishedMove};
 use pando_proto::{Error, Rank, Reason};
 use tokio::sync::{mpsc, oneshot};
@@ -16,13 +16,15 @@ use tokio::time::Instant;
 
 use super::{FreezeGuard, OwnershipChange, propose_definite, propose_until_accepted};
 use crate::ownership::Ownership;
-use crate::subtree::{Export, ExportStep, Part, ask};
+use crate::subtree::{Export, ExportStep, ListOpenFiles, Part, ask};
 use crate::supervisor::warm_caches::WarmCache;
 
 /// Longest time for the destination to accept the last changes, while nothing is served.
 const DELTA_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes of records in one frame of an import: what one turn can encode (R27).
 const FRAME_BYTES: usize = 64 << 10;
+/// Open handles in one frame, which then has about as many bytes.
+const HANDLES_PER_FRAME: usize = 2048;
 /// Frames that may wait to be sent.
 const MAX_QUEUED_FRAMES: usize = 4;
 /// Rounds of changes that are sent while operations run, at most.
@@ -240,26 +242,31 @@ impl CacheTransfer<'_> {
         loop {
             let began = Instant::now();
             let Some(items) = self.change.export_part(step).await?.items else {
-                return if last { self.send_frame(frames, Vec::new(), true).await } else { Ok(()) };
+                return if last { self.send_open_files(frames).await } else { Ok(()) };
             };
-            self.send_frame(frames, items, false).await?;
+            self.send_frame(frames, ImportFrame { items, ..ImportFrame::default() }).await?;
             if !last {
                 tokio::time::sleep(began.elapsed().clamp(MIN_FRAME_PAUSE, MAX_FRAME_PAUSE)).await;
             }
         }
     }
 
-    async fn send_frame(
-        &self,
-        frames: &mpsc::Sender<ImportFrame>,
-        items: Vec<CacheItem>,
-        last: bool,
-    ) -> Result<(), Error> {
+    /// Sends the open files of the frozen subtree, and ends the copy (R19).
+    async fn send_open_files(&self, frames: &mpsc::Sender<ImportFrame>) -> Result<(), Error> {
+        let mut rest = ask(&self.change.address, ListOpenFiles).await?;
+        for handles in std::mem::take(&mut rest.handles).chunks(HANDLES_PER_FRAME) {
+            let open_files = Some(OpenFiles { handles: handles.to_vec(), ..OpenFiles::default() });
+            self.send_frame(frames, ImportFrame { open_files, ..ImportFrame::default() }).await?;
+        }
+        self.send_frame(frames, ImportFrame { open_files: Some(rest), last: true, ..ImportFrame::default() }).await
+    }
+
+    /// Adds the identity of the copy and the next number to a frame, and sends it.
+    async fn send_frame(&self, frames: &mpsc::Sender<ImportFrame>, frame: ImportFrame) -> Result<(), Error> {
         let Ownership { subtree, epoch, .. } = self.change.own;
         let number = self.frames.replace(self.frames.get() + 1);
-        self.items.set(self.items.get() + items.len());
-        let move_id = self.wanted.move_id;
-        let frame = ImportFrame { subtree: subtree.0, epoch: epoch.0, move_id, items, last, number };
+        self.items.set(self.items.get() + frame.items.len());
+        let frame = ImportFrame { subtree: subtree.0, epoch: epoch.0, move_id: self.wanted.move_id, number, ..frame };
         let lost = |_| Error::new(Reason::Unavailable, "the destination takes no more of the copy");
         frames.send(frame).await.map_err(lost)
     }

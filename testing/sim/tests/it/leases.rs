@@ -18,6 +18,7 @@ mod locks;
 mod mappings;
 mod shared;
 mod succession;
+mod travel;
 mod turns;
 mod unsynced;
 

@@ -230,6 +230,8 @@ pub struct Holders {
     /// End of the range that is reserved for appends to objects. `true`: no other ranges were reserved before a
     /// restart.
     pub append: (u64, bool),
+    /// The sessions that may have the inode open without a handle (R33). The shell knows them.
+    pub silent: Vec<ClientId>,
 }
 
 /// Names that the transaction removes.

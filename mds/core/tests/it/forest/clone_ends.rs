@@ -165,7 +165,7 @@ impl Forest {
                 // R16: other permissions raise the routes below, and the next pass goes on.
                 let was_opened = matches!(results[..], [Ok(Reply::SetAttr(_))]);
                 if let Err(error) = removal.take(&self.cluster, results) {
-                    assert!(was_opened || !self.at(subtree).awaited.is_empty(), "{error}");
+                    assert!(was_opened || !self.at(subtree).unknown.is_empty(), "{error}");
                     break;
                 }
             }

@@ -139,7 +139,7 @@ impl Forest {
         let may_discard =
             self.model.is_dir(dir) && attr.is_shared && self.cluster.trash_over(self.subtree_of(dir)).is_none();
         // R127: a file below may be open, or a session may not have said yet whether it is.
-        let may_be_refused = !self.model.handles.is_empty() || !self.served[&self.client.last].awaited.is_empty();
+        let may_be_refused = !self.model.handles.is_empty() || !self.served[&self.client.last].unknown.is_empty();
         let allowed = match self.model.node(dir).taker {
             _ if may_be_refused && !reply.has_discarded => false..=false,
             _ if step.uid == 0 => may_discard..=may_discard,

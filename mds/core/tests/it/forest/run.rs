@@ -160,6 +160,7 @@ impl Forest {
                     // R19: all handles of an inode must be known before it is given away.
                     let is_transfer = error.message.contains("this file open");
                     assert!(served.ns.take_refused_transfer() || !is_transfer, "R59: nobody learns of this wait");
+                    assert!(!served.unknown.is_empty() || !is_transfer, "R19: only a failover makes a file wait");
                     CLIENTS.iter().for_each(|client| self.come_back(*client, true));
                     context.awaited = self.context(subtree, client).awaited;
                 }

@@ -8,8 +8,8 @@ use pando_mds_core::clones::check_without_remains;
 use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::Key;
 use pando_mds_core::{Config, Namespace, SubtreeBounds};
-use pando_proto::mds::{CacheItem, OrphanRecord, Target};
-use pando_proto::{Errno, Error, Ino, SubtreeId};
+use pando_proto::mds::{CacheItem, OpenFiles, OrphanRecord, Target};
+use pando_proto::{ClientId, Errno, Error, Ino, SubtreeId};
 use prost::Message as _;
 
 use super::{CLIENTS, Entry, Forest, ROOT_SUBTREE, Served, Warmth};
@@ -50,18 +50,39 @@ impl Forest {
         self.deliver_map();
     }
 
-    /// Opens a subtree under a new epoch, which waits for the handles of all sessions (R19).
-    pub(super) fn open(&mut self, subtree: SubtreeId, ns: Namespace) {
+    /// Opens a subtree under a new epoch. Without the open files of the previous owner, it waits for all sessions (R19).
+    pub(super) fn open(&mut self, subtree: SubtreeId, ns: Namespace, inherited: Option<OpenFiles>) {
         let mut served = Served::new(ns);
-        served.ns.begin_grace();
-        served.awaited = CLIENTS.into();
+        let inherited = inherited.unwrap_or(OpenFiles { unknown_sessions: CLIENTS.into(), ..OpenFiles::default() });
+        assert_eq!(served.ns.inherit_handles(&inherited.handles), BTreeSet::new());
+        served.unknown = inherited.unknown_sessions.into_iter().collect();
+        if !served.unknown.is_empty() {
+            served.ns.begin_grace();
+        }
+        let with_handles = served.ns.sessions_with_handles().into_iter().map(|client| client.0);
+        served.awaited = with_handles.chain(served.unknown.iter().copied()).collect();
         self.served.insert(subtree, served);
     }
 
-    /// Marks the handles of a session as reclaimed. After the last session, orphans without handles are removed.
+    /// Returns what the owner of a subtree passes on in a split, merge or move.
+    fn open_files(&self, subtree: SubtreeId) -> OpenFiles {
+        let Served { ns, unknown, .. } = &self.served[&subtree];
+        let unknown_sessions = unknown.iter().copied().collect();
+        OpenFiles { handles: ns.open_handles(), unknown_sessions, ..OpenFiles::default() }
+    }
+
+    /// Marks the handles of a session as reclaimed. After the last unknown one, orphans without handles are removed.
     pub fn reclaimed(&mut self, subtree: SubtreeId, client: u64) {
         let served = self.at(subtree);
-        if !served.awaited.remove(&client) || !served.awaited.is_empty() {
+        served.awaited.remove(&client);
+        let handles = served.ns.open_handles();
+        served.ns.close_unconfirmed(ClientId(client));
+        assert_eq!(
+            served.ns.open_handles(),
+            handles,
+            "R19: a handle has gone to the wrong subtree, or outlived its close"
+        );
+        if !served.unknown.remove(&client) || !served.unknown.is_empty() {
             return;
         }
         let mut orphans: BTreeSet<Ino> = served.ns.end_grace().into_iter().collect();
@@ -133,9 +154,20 @@ impl Forest {
             rounds += 1;
             assert!(rounds < 5000, "the fetched records stay in memory until the split has used them");
         };
-        self.at(parent).ns.unpin(SPLIT_WAITER);
         self.cancel_export(parent);
         self.drain(parent);
+        let below = loop {
+            match self.at(parent).ns.open_inodes_below(root) {
+                Ok(below) => break below,
+                Err(fetches) => self.fetch(parent, &fetches, Some(SPLIT_WAITER)),
+            }
+            rounds += 1;
+            assert!(rounds < 5000, "the fetched records stay in memory until the split has used them");
+        };
+        self.at(parent).ns.unpin(SPLIT_WAITER);
+        let (mut of_parent, mut of_child) = (self.open_files(parent), self.open_files(parent));
+        of_parent.handles.retain(|handle| !below.contains(&Ino(handle.ino)));
+        of_child.handles.retain(|handle| below.contains(&Ino(handle.ino)));
         assert!(self.at(parent).ns.is_unblocked());
         let child = self.split_in_map(parent, (parent_dir, root), id, &adopted);
         self.map.insert(child, Entry { root, id, parent: Some((parent, parent_dir)), route: 1 });
@@ -156,8 +188,8 @@ impl Forest {
         } else {
             (Namespace::new(old.config().clone()), Namespace::new(config))
         };
-        self.open(parent, old);
-        self.open(child, new);
+        self.open(parent, old, warm.then_some(of_parent));
+        self.open(child, new, warm.then_some(of_child));
         self.map_changed();
     }
 
@@ -191,6 +223,9 @@ impl Forest {
             return false;
         }
         self.cancel_export(parent);
+        let (mut open_files, of_child) = (self.open_files(parent), self.open_files(child));
+        open_files.handles.extend(of_child.handles);
+        open_files.unknown_sessions.extend(of_child.unknown_sessions);
         self.map.remove(&child);
         let part = self.served.remove(&child).unwrap().ns;
         self.merged.insert(child, parent);
@@ -206,7 +241,7 @@ impl Forest {
             whole.begin_epoch();
             assert!(whole.usage().inodes <= before, "nothing is made up");
         }
-        self.open(parent, whole);
+        self.open(parent, whole, (warm == Warmth::Both).then_some(open_files));
         self.map_changed();
         true
     }
@@ -242,7 +277,7 @@ impl Forest {
             ns.import(vec![item]).unwrap();
         }
         ns.set_budget(budget_bytes);
-        self.open(subtree, ns);
+        self.open(subtree, ns, Some(self.open_files(subtree)));
         self.map_changed();
     }
 
@@ -250,7 +285,7 @@ impl Forest {
     pub fn take_over(&mut self, subtree: SubtreeId) {
         self.flush(subtree);
         let ns = Namespace::new(self.at(subtree).ns.config().clone());
-        self.open(subtree, ns);
+        self.open(subtree, ns, None);
         self.map_changed();
         self.recover_usage_changes(subtree);
     }

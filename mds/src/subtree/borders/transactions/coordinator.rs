@@ -201,5 +201,5 @@ fn accept_exchanged(
     }
     let NameInsertion { ino, kind, inode, .. } = insertion;
     record.more_insertions.push(NameInsertion { dir, name, ino, kind, inode, ..NameInsertion::default() });
-    Ok(holders_of(exchanged.handles, (exchanged.append_end, exchanged.appends_known)))
+    Ok(holders_of(exchanged.handles, (exchanged.append_end, exchanged.appends_known), &exchanged.silent_sessions))
 }

@@ -61,6 +61,7 @@ impl Transactions {
         let open = self.open.get_mut(&id)?;
         // Nobody would close the handles of a session that has ended.
         open.holders.handles.retain(|one| map.session_is_live(one.client));
+        open.holders.silent.retain(|client| map.session_is_live(*client));
         Some((&open.record, open.decision == Some(Decision::Committed), &open.holders))
     }
 

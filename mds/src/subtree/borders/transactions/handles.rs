@@ -11,7 +11,7 @@ pub(crate) fn id_of(record: &TransactionRecord) -> TransactionId {
 }
 
 /// Reads the open handles of an inode that another subtree transfers.
-pub(super) fn holders_of(handles: Vec<mds::HandleState>, append: (u64, bool)) -> Holders {
+pub(super) fn holders_of(handles: Vec<mds::HandleState>, append: (u64, bool), silent: &[u64]) -> Holders {
     let handles = handles.into_iter().map(|handle| HandleState {
         client: ClientId(handle.client_id),
         handle: handle.handle,
@@ -19,7 +19,7 @@ pub(super) fn holders_of(handles: Vec<mds::HandleState>, append: (u64, bool)) ->
         granted: handle.granted,
         privileged: handle.privileged,
     });
-    Holders { handles: handles.collect(), append }
+    Holders { handles: handles.collect(), append, silent: silent.iter().copied().map(ClientId).collect() }
 }
 
 /// An open handle for the message to another subtree.

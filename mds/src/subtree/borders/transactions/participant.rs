@@ -163,6 +163,7 @@ pub fn prepared_response(ready: &PreparedChange, epoch: Epoch, holders_of: impl 
             handles: holders.handles.iter().map(handle_to_proto).collect(),
             append_end: holders.append.0,
             appends_known: holders.append.1,
+            silent_sessions: holders.silent.iter().map(|client| client.0).collect(),
         }
     });
     let epoch = Answer::PreparedEpoch(epoch.0);

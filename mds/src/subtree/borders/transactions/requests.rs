@@ -97,6 +97,7 @@ fn insertion_request(op: &CrossSubtreeOp, template: &PrepareRequest, holders: &H
         handles: handles.collect(),
         append_end: holders.append.0,
         appends_known: holders.append.1,
+        silent_sessions: holders.silent.iter().map(|client| client.0).collect(),
         mode: mode.into(),
         from_dir: from.map_or(0, |removal| removal.dir),
         from_name: from.map(|removal| removal.name.clone()).unwrap_or_default(),

@@ -104,7 +104,8 @@ impl ValidatedPrepare {
             now: record.now,
             ..TransactionRecord::default()
         };
-        let holders = holders_of(request.handles, (request.append_end, request.appends_known));
+        let holders =
+            holders_of(request.handles, (request.append_end, request.appends_known), &request.silent_sessions);
         Ok(Self {
             record,
             op,
