@@ -60,6 +60,8 @@ pub(in crate::cache) struct Stream {
     is_detached: bool,
     /// The time until which shared leases may be used. 0 after the outer cache was invalidated for lack of time.
     pub shared_until: Duration,
+    /// The time of the latest renewal that was answered for the present stream.
+    last_renewal: Option<Duration>,
     /// The time until which exclusive leases may be used.
     pub exclusive_until: Duration,
     /// The time until which exclusive leases take no changes, because the rank recalls them all (R32).
@@ -273,6 +275,7 @@ impl Stream {
         self.number = 0;
         self.is_attached = false;
         self.has_failed = true;
+        self.last_renewal = None;
         self.ending_until = Duration::ZERO;
         self.window.interrupt();
         effects.push(Effect::Disconnect(self.subtree));
@@ -301,11 +304,31 @@ impl Stream {
     pub fn renewed(&mut self, renewed: Renewed) {
         // R31: the time counts from the sending of the renewal, so a delayed answer extends nothing.
         let sent = Duration::from_nanos(renewed.sent);
+        // The answers for this stream and for the whole rank can overtake each other.
+        if self.last_renewal.is_some_and(|last| sent < last) {
+            return;
+        }
+        let earlier_token = if self.last_renewal.replace(sent).is_some() { self.token_epoch } else { 0 };
         let remaining = Duration::from_nanos(renewed.remaining);
         self.shared_until = sent + remaining * 9 / 10;
         self.exclusive_until = sent + remaining.max(EXCLUSIVE_LEASE_TIME) * 9 / 10;
-        self.token_epoch = renewed.token_epoch;
+        self.token_epoch = renewed.token_epoch.max(earlier_token);
         self.needs_signed_tokens = renewed.needs_signed_tokens;
         self.is_read_only = renewed.is_read_only;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_answer_to_a_renewal_takes_nothing_back() {
+        let answer = |sent, token_epoch| Renewed { sent, remaining: 1000, token_epoch, ..Renewed::default() };
+        let mut stream = Stream::default();
+        for (sent, token_epoch) in [(20, 7), (30, 6), (10, 5)] {
+            stream.renewed(answer(sent, token_epoch));
+        }
+        assert_eq!((stream.shared_until, stream.token_epoch), (Duration::from_nanos(930), 7));
     }
 }
