@@ -17,8 +17,12 @@ fn an_echo_returns_every_item() {
         client.raw(Up::Echo(Echo { items: items.clone() })).await;
         let mut back = Vec::new();
         while back.len() < items.len() {
-            let Ok(Some(Down::Echo(echo))) = client.next_frame().await else { panic!("an echo") };
-            back.extend(echo.items);
+            match client.next_frame().await {
+                Ok(Some(Down::Echo(echo))) => back.extend(echo.items),
+                // The rank asks for the handles of the session (R19).
+                Ok(Some(Down::KeepAlive(_))) => {}
+                other => panic!("an echo, not {other:?}"),
+            }
         }
         assert_eq!(back, items);
         rank.stop().await;

@@ -258,7 +258,7 @@ fn r19_an_unlinked_open_file_survives_a_new_epoch_of_the_subtree() {
 }
 
 #[test]
-fn r19_the_reply_to_a_keep_alive_names_the_waiting_subtrees() {
+fn r19_a_rank_names_the_waiting_subtrees_at_once_and_in_each_reply_to_a_keep_alive() {
     run(async {
         let world = World::default();
         let rank = TestRank::start(&world, 1, CACHE).await;
@@ -278,7 +278,7 @@ fn r19_the_reply_to_a_keep_alive_names_the_waiting_subtrees() {
                 }
             }
         }
-        assert_eq!(awaiting, [(false, 1)]);
+        assert_eq!(awaiting, [(false, 1), (false, 1)]);
         rank.stop().await;
     });
 }

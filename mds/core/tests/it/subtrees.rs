@@ -228,14 +228,14 @@ fn the_way_to_a_subtree_changes_only_after_its_route() {
 
 #[test]
 fn handles_are_asked_for_before_they_are_missed() {
-    // R19: handles must be reclaimed at the new owner.
+    // R19: handles must be reclaimed at a new owner that has inherited nothing.
     let mut f = forest(&["a", "b"], &[]);
     for (path, handle) in [("a/f", 1), ("b/g", 2)] {
         let request = OpenRequest { target: at(path), handle, flags: R | W | C, mode: 0o644, ..Default::default() };
         f.open_handle(1, 0, request).unwrap();
         f.model.open(0, 0, (1, handle), path, (true, true, true, false, false), 0o644).unwrap();
     }
-    assert!(f.split("a", true));
+    assert!(f.split("a", false));
     let moved = f.client.handles[&(1, 1)].ino;
     let read = Op::Read(ReadRequest { handle: 1, ino: moved, offset: 0, length: 10 });
     assert_eq!(refused(&mut f, ROOT_SUBTREE, read.clone()).reason, Reason::ReclaimFirst);
