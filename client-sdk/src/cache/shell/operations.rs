@@ -84,8 +84,8 @@ impl Cache {
             let error = match self.locally(bases[0], |state| state.run_on_copy(bases[0], &op)).await {
                 Ok(Some(local)) => break local,
                 Ok(None) => match Box::pin(self.run_without_lease(bases, &op)).await {
-                    // Only a read is repeated. It may get a lease in the next round.
-                    Err(error) if is_read(&op) => error,
+                    // Only these calls are repeated. They may get a lease in the next round.
+                    Err(error) if is_read(&op) || self.lock().is_unlink_beside_waiting_data(bases, &op) => error,
                     answer => return uncovered(answer),
                 },
                 Err(no_space) => return uncovered(Err(no_space.into())),

@@ -1,4 +1,5 @@
-//! Reads that wait for a lease, because the rank cannot answer them while written data wait for space (R61).
+//! Reads that wait for a lease, because the rank cannot answer them while written data wait for space (R61). The unlink
+//! of a separate file with such data waits in the same way.
 
 use std::time::Duration;
 

@@ -415,8 +415,7 @@ impl CacheState {
         plan.dirty = self.dirty_files_in(&plan.exclusive);
         // R41: the request may give a separate file a new name, and has to learn first if its data were lost.
         if kind == RequestKind::Change {
-            let is_below = |ino: Ino| self.parent_of(ino).is_some_and(|dir| bases.contains(&dir));
-            plan.dirty.extend(self.buffers.files().filter(|ino| self.has_file_lease(*ino) && is_below(*ino)));
+            plan.dirty.extend(self.dirty_separate_files_in(bases));
         }
         Ok(plan)
     }

@@ -89,6 +89,20 @@ impl CacheState {
         self.leases.get(ino).is_some_and(|lease| lease.grant.is_of_file)
     }
 
+    /// Returns the separate files in these directories that have written data.
+    pub(super) fn dirty_separate_files_in(&self, dirs: &[Ino]) -> impl Iterator<Item = Ino> {
+        let is_below = |ino: Ino| self.parent_of(ino).is_some_and(|dir| dirs.contains(&dir));
+        self.buffers.files().filter(move |ino| self.has_file_lease(*ino) && is_below(*ino))
+    }
+
+    /// Returns true for an unlink in a directory in which the data of a separate file wait for space. It may succeed only
+    /// under a lease on the directory, because the cache declines the recall of the file (R61).
+    pub fn is_unlink_beside_waiting_data(&self, dirs: &[Ino], op: &Op) -> bool {
+        matches!(op, Op::Unlink(_))
+            && self.buffers.waits_for_space()
+            && self.dirty_separate_files_in(dirs).next().is_some()
+    }
+
     /// Returns the file that a lookup in a leased directory leads to, if the rank has denied only the lease on that file.
     /// A request by its number does not disturb the leases on the directory, as one by its name would.
     pub fn denied_file(&mut self, dir: Ino, op: &Op) -> Option<Ino> {

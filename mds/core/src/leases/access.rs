@@ -106,7 +106,8 @@ impl Namespace {
         self.cache.peek_inode(ino)
     }
 
-    pub(crate) fn cached_cover(&self, ino: Ino) -> Option<Ino> {
+    /// Returns the directory or separate file whose lease covers an inode that is in memory.
+    pub fn cached_cover(&self, ino: Ino) -> Option<Ino> {
         self.cover_of(ino, self.cache.peek_inode(ino)?)
     }
 

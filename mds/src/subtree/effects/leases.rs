@@ -10,7 +10,9 @@ use pando_mds_core::leases::Offer;
 use pando_mds_core::snapshots::is_linked;
 use pando_proto::mds::log_entry::Action;
 use pando_proto::mds::operation::Op;
-use pando_proto::mds::{Acquire, Grant, LeasedInode, LockKind, LogEntry, Operation};
+use pando_proto::mds::{
+    Acquire, DirectoryLease, Grant, LeasedInode, LockKind, LogEntry, OpenFlag, Operation, ReclaimRequest,
+};
 use pando_proto::{ClientId, Error, Ino, Reason};
 
 use crate::subtree::actor::Subtree;
@@ -241,6 +243,9 @@ impl Subtree {
         if !self.leases.has_holders() || !is_ordinary || matches!(outcome, Outcome::Missing(_)) {
             return None;
         }
+        if let Some(Op::Reclaim(request)) = job.work.op() {
+            self.downgrade_for_reclaim(job.client, request);
+        }
         if !self.leases.is_empty() {
             let mut access = self.namespace.access(outcome);
             if job.reports_size() {
@@ -262,6 +267,29 @@ impl Subtree {
             }
         }
         None
+    }
+
+    /// Downgrades the exclusive leases of other sessions that cover files which a session writes or runs. The rank has
+    /// granted them without knowing these handles, for example after a failover (R34, R89). The reclaim does not wait.
+    fn downgrade_for_reclaim(&mut self, client: ClientId, request: &ReclaimRequest) {
+        const WRITES_OR_RUNS: u32 = OpenFlag::Write as u32 | OpenFlag::Execute as u32;
+        for handle in request.handles.iter().filter(|handle| handle.flags & WRITES_OR_RUNS != 0) {
+            if let Some(cover) = self.namespace.cached_cover(Ino(handle.ino)) {
+                self.leases.downgrade_others(client, cover, self.deps.clock.boottime());
+            }
+        }
+    }
+
+    /// Returns true if a session with this lease would have exclusive leases on a separate file and on its directory.
+    fn completes_pair(&self, client: ClientId, lease: &DirectoryLease) -> bool {
+        let leased = Ino(lease.dir);
+        let is_held = |ino| self.leases.table().has(client, ino, true);
+        let parent_of = |file| self.namespace.cached_inode(file).map(|inode| Ino(inode.parent));
+        if lease.is_of_file {
+            return parent_of(leased).is_some_and(is_held);
+        }
+        // A file whose inode is not in memory may be in any directory.
+        self.namespace.separate_files().any(|file| is_held(file) && parent_of(file).is_none_or(|dir| dir == leased))
     }
 
     /// Separates the files that keep a directory from an exclusive lease, and runs the request again (R34, R89).
@@ -309,8 +337,11 @@ impl Subtree {
             return None;
         }
         let mut conditions = self.lease_conditions();
-        // R61: an ordinary lookup may lead to another subtree, and need the directory of the waiting data there.
-        conditions.is_pool_full &= lease.exclusive || !request.waits_for_space;
+        // R61: an ordinary lookup may lead to another subtree, and need the directory of the waiting data there. The
+        // unlink of a separate file needs two leases, and as an ordinary request would recall the one with the data.
+        if request.waits_for_space && (!lease.exclusive || self.completes_pair(client, lease)) {
+            conditions.is_pool_full = false;
+        }
         let decide = if request.is_guess { Leases::decide_guess } else { Leases::decide_grant };
         match decide(&mut self.leases, client, *stream, lease, &conditions) {
             GrantDecision::Denied => self.deny_lease(job),

@@ -41,6 +41,16 @@ impl Leases {
         self.recall_conflicts(requester, &conflicts, None, now).is_some()
     }
 
+    /// Turns another session's exclusive lease on a directory into a shared one. Nothing waits for that.
+    pub fn downgrade_others(&mut self, client: ClientId, dir: Ino, now: Duration) {
+        // An exclusive lease is the only one on its directory.
+        let first = self.table.holders_of(dir).next();
+        if let Some(holder) = first.filter(|holder| *holder != client && self.table.has(*holder, dir, true)) {
+            let wish = Recall { dirs: vec![dir.0], keeps_shared: true, ..Recall::default() };
+            self.recall_on_request(holder, wish, now);
+        }
+    }
+
     pub(super) fn recall_conflicts(
         &mut self,
         requester: ClientId,

@@ -1,5 +1,6 @@
 //! Open files with leases of their own (R28, R34, R35).
 
+use futures_util::future::join_all;
 use pando_client::{OpenOptions, ReadDirOptions};
 use pando_proto::mds::lease_event::Event;
 use pando_proto::mds::lease_request::Request;
@@ -138,6 +139,101 @@ fn r89_a_running_program_leaves_the_directory_to_others() {
         lease_exclusively(b, D).await;
         fails(b, Truncate(X, 0), Errno::ETXTBSY).await;
         a.machine.run(async { drop(program) }).await;
+    });
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r89_a_late_reclaim_ends_the_exclusive_lease_that_covers_a_program() {
+    scenario(async |world @ World { a, b, c, .. }| {
+        c.set_permissions(X, 0o755).await.unwrap();
+        let running = b.with_inode(X, async |x| {
+            let mut program = x.open(false, 0).await?;
+            program.mark_running().await;
+            Ok(program)
+        });
+        let program = running.await.unwrap();
+        lease_exclusively(a, D).await;
+        world.inject(Fault::Freeze, "b").await;
+        world.fail_over().await;
+        lease_exclusively(a, D).await;
+        cache_path(a, X).await;
+        assert_eq!(a.cache.contents().file_leases, 0, "the new owner knows of the program");
+        world.inject(Fault::Thaw, "b").await;
+        // The changes keep A from giving the lease back by itself.
+        for _ in 0..4 {
+            ok(a, Put(Y, "")).await;
+            sleep(SECOND).await;
+        }
+        fails(a, Truncate(X, 0), Errno::ETXTBSY).await;
+        b.machine.run(async { drop(program) }).await;
+    });
+}
+
+/// Lets A make a write whose data wait for space.
+async fn fill_disks_during(world: &World, write: Syscall<'_>) {
+    join_all(OSDS.map(|osd| world.inject_between(Fault::Hold, "a", osd))).await;
+    local(&world.a, write);
+    world.fill_disks_under_a().await;
+    fails(&world.a, Sync, Errno::ENOSPC).await;
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r61_a_separate_file_whose_data_wait_for_space_can_be_deleted() {
+    for is_spilled in [false, true] {
+        scenario(async move |world @ World { a, b, c, .. }| {
+            let others = [0, 1].map(|number| numbered(D, number));
+            for other in &others {
+                c.write(other, "").await.unwrap();
+            }
+            if is_spilled {
+                lease_exclusively(a, D).await;
+                ok(a, Open(0, X)).await;
+                ok(a, Write(0, None, &large("a"))).await;
+                append_slowly(a, "a", 60).await;
+            } else {
+                c.write(X, large("o")).await.unwrap();
+                separate_x(world).await;
+            }
+            ok(a, Fsync(0)).await;
+            assert_eq!(a.cache.contents().file_leases, 1);
+            fill_disks_during(world, Write(0, None, &large("w"))).await;
+            ok(a, Close(0)).await;
+            // These requests take the directory from A, and the rank learns that the pool is full.
+            for other in &others {
+                sleep(SECOND).await;
+                c.remove_file(other).await.unwrap();
+            }
+            takes(..2 * SECOND, ok(a, Unlink(X))).await;
+            ok(a, Sync).await;
+            assert_eq!(ok(b, List(D)).await, "");
+            world.make_space().await;
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn r61_a_separate_file_beside_data_that_wait_for_space_can_be_deleted() {
+    scenario(async |world @ World { a, b, c, .. }| {
+        c.write("/s/t/other", "").await.unwrap();
+        lease_exclusively(a, D).await;
+        // The handle of this write keeps the file separate, and its request ends the lease on the file.
+        ok(a, Open(0, X)).await;
+        ok(a, Write(0, None, &large("a"))).await;
+        lease_exclusively(a, D).await;
+        assert_eq!(a.cache.contents().file_leases, 0);
+        fill_disks_during(world, Put(Y, &large("y"))).await;
+        // The rank learns that the pool is full.
+        c.remove_file("/s/t/other").await.unwrap();
+        sleep(SECOND).await;
+        takes(..2 * SECOND, ok(a, Unlink(X))).await;
+        ok(a, Close(0)).await;
+        world.make_space().await;
+        ok(a, Sync).await;
+        assert_eq!(ok(b, List(D)).await, "y");
+        assert!(ok(b, Get(Y)).await == large("y"));
     });
 }
 

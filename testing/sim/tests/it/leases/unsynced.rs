@@ -36,7 +36,7 @@ impl World {
         self.fill_disks_under_a().await;
     }
 
-    async fn fill_disks_under_a(&self) {
+    pub(super) async fn fill_disks_under_a(&self) {
         self.on_all_disks(Fault::FillDisk).await;
         sleep(SECOND).await;
         self.release_a().await;
@@ -48,7 +48,7 @@ impl World {
     }
 
     /// Frees the disks, and waits until A's data are stored.
-    async fn make_space(&self) {
+    pub(super) async fn make_space(&self) {
         self.on_all_disks(Fault::FreeDisk).await;
         sleep(4 * SECOND).await;
     }
