@@ -98,3 +98,8 @@ pub fn xattr_mode_in_message(mode: crate::XattrMode) -> pando_proto::mds::XattrM
 pub fn last_metadata(file: &File) -> Result<Metadata> {
     file.last_metadata()
 }
+
+/// Returns the number of reads in snapshots that another rank than the owner has answered (R107).
+pub fn reads_at_other_ranks(client: &Client) -> u64 {
+    client.session().snapshot_routes.answers_of_others()
+}

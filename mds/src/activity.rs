@@ -37,6 +37,7 @@ pub(crate) struct RankActivity {
     pub recalls: Counter,
     pub renewals: Counter,
     pub map_wakeups: Counter,
+    pub shared_snapshot_reads: Counter,
     /// The waits of the requests in all earlier reports.
     reported_waits: WaitTimes,
     leases: BTreeMap<SubtreeId, LeaseUse>,
@@ -60,6 +61,8 @@ impl RankActivity {
             recalls: metrics.counter("recalls_total", "Recalls of leases."),
             renewals: metrics.counter("renewals_total", "Requests that renew the leases of one or more subtrees."),
             map_wakeups: metrics.counter("map_wakeups_total", "Subtrees that a new cluster map has woken."),
+            shared_snapshot_reads: metrics
+                .counter("shared_snapshot_reads_total", "Reads in snapshots that clients have spread over the ranks."),
             reported_waits: WaitTimes::default(),
             leases: BTreeMap::new(),
             meter: WorkMeter::new(&metrics, now),

@@ -13,6 +13,7 @@
 //! | `imported_caches` | caches that other ranks send for a move |
 //! | `ownership`, `command`, `results`, `deps` | shared definitions |
 //! | `lease_time` | the time of a client's leases, which one call extends for all subtrees (R31) |
+//! | `map_confirmations` | the wait until other ranks have a map (R16, R107) |
 //! | `session`, `dedup` | sessions of clients; requests that have run (R9) |
 //! | [`load`], `memory`, `topology` | load reports, the budget of all caches, which subtree is where |
 //! | `room`, `full_pgs` | the free space of the disks, placement groups without space |
@@ -44,6 +45,7 @@ mod imported_caches;
 mod lease_time;
 pub mod load;
 mod make_room;
+mod map_confirmations;
 mod memory;
 mod ownership;
 mod pending_requests;

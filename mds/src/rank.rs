@@ -264,6 +264,7 @@ async fn serve_with_registry(
         imports: Imports::default(),
         failure: Arc::default(),
         pending: PendingRequests::default(),
+        routed_reads: Default::default(),
         served: Mutex::default(),
     });
     let (memory, state) = Memory::new(deps.cache_bytes, registry.imports.bytes());
@@ -324,6 +325,7 @@ async fn evict_silent_sessions(registry: Arc<SubtreeRegistry>, backends: Backend
         registry.queued_bytes.close_stalled();
         let map = registry.map.current();
         if !lease.is_valid() || registry.serves_nothing() {
+            registry.sessions.forget_ended(&map);
             was_disconnected = true;
             continue;
         }

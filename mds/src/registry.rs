@@ -19,6 +19,7 @@ use crate::ownership::ownership;
 use crate::pending_requests::{PENDING_TIMEOUT, PendingRequests};
 use crate::results::{error_result, redirect};
 use crate::session::{Sessions, refuse};
+use crate::snapshots::RoutedReads;
 use crate::subtree::{MapChanged, Submit, Subtree};
 use crate::trace::Cause;
 
@@ -43,6 +44,7 @@ pub(crate) struct SubtreeRegistry {
     /// The failure that stopped the rank, if there was one.
     pub failure: Arc<OnceLock<Error>>,
     pub pending: PendingRequests,
+    pub routed_reads: RoutedReads,
     pub served: Mutex<BTreeMap<SubtreeId, SubtreeHandle>>,
 }
 

@@ -193,12 +193,17 @@ impl Sessions {
         self.0.lock().values_mut().for_each(|state| state.heard = Some(now));
     }
 
+    /// Drops the states of ended sessions. A rank without subtrees has some too, because it serves snapshots (R107).
+    pub fn forget_ended(&self, map: &ClusterMap) {
+        self.0.lock().retain(|client, _| map.session_is_live(*client));
+    }
+
     /// Returns the sessions of the map that are silent for `timeout`. The limit is [`IDLE_TIMEOUT`] if the client has
     /// closed its connection, or if there are too many idle sessions. For sessions without any message the time counts
     /// from the first scan on: they may have handles from before the takeover (R19).
     pub fn find_silent(&self, map: &ClusterMap, now: Duration, timeout: Duration) -> Vec<ClientId> {
+        self.forget_ended(map);
         let mut sessions = self.0.lock();
-        sessions.retain(|client, _| map.session_is_live(*client));
         let clients = map.sessions.iter().filter(|(_, session)| !session.is_of_rank());
         let mut silent = Vec::new();
         let has_too_many_sessions = map.is_crowded();

@@ -103,6 +103,7 @@ pub(crate) async fn run_supervisors(
         room,
         shown: Rc::default(),
     });
+    waking.spawn_local(crate::snapshots::serve_routed_reads(Arc::clone(&registry), Rc::clone(&actors)));
     let shared = Arc::clone(&registry);
     let takeovers = TakeoverLimiter::new(move |subtree| shared.pending.len(subtree));
     let context = RankContext {

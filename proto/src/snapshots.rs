@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-use crate::mds::Target;
+use crate::mds::operation::Op;
+use crate::mds::{Operation, Target};
 use crate::{Error, Ino, Reason};
 
 /// The name below which a directory shows its snapshots.
@@ -73,6 +74,39 @@ impl Target {
             (false, false) => [&self.path[..], b"/", path].concat().into(),
         };
         Self { base: self.base, path }
+    }
+}
+
+/// The path of a read that any rank can answer: `.snapshots/NAME`, and the names after that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotRead<'a> {
+    /// The directory at which the path begins.
+    pub dir: Ino,
+    /// The name of the snapshot, or `@` and its number.
+    pub name: &'a [u8],
+    /// The path after the name. It is empty, or begins with a slash.
+    pub rest: &'a [u8],
+}
+
+impl Operation {
+    /// Returns the parts of the path, if this is a read whose answer follows from one snapshot alone.
+    pub fn snapshot_read(&self) -> Option<SnapshotRead<'_>> {
+        let (Op::Stat(_)
+        | Op::Access(_)
+        | Op::ReadFile(_)
+        | Op::Readlink(_)
+        | Op::GetXattr(_)
+        | Op::ListXattr(_)
+        | Op::Readdir(_)
+        | Op::ListTree(_)) = self.op.as_ref()?
+        else {
+            return None;
+        };
+        let target = self.targets()[0]?;
+        let path = target.path.strip_prefix(DIRECTORY.as_bytes())?.strip_prefix(b"/")?;
+        let (name, rest) = path.split_at(path.iter().position(|byte| *byte == b'/').unwrap_or(path.len()));
+        let dir = if target.base == 0 { Ino::ROOT } else { Ino(target.base) };
+        (!name.is_empty()).then_some(SnapshotRead { dir, name, rest })
     }
 }
 

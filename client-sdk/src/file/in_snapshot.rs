@@ -71,6 +71,7 @@ impl OpenFile {
         let (opened, kept) = match client.run_at(Op::ReadFile(request), path).await {
             Err(error) if error.errno() == Errno::EISDIR => {
                 let (found, lasting) = client.stat_with_path(path, !no_follow).await?;
+                found.is_in_snapshot().ok_or_else(|| Error::posix(Errno::ESTALE).at(path.original()))?;
                 client.access_at(&lasting, READ).await?;
                 (
                     OpenResponse { attr: Some(*found.as_proto()), ..OpenResponse::default() },

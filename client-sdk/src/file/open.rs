@@ -211,6 +211,15 @@ impl OpenFile {
         path: &Checked,
         options: &OpenOptions,
     ) -> Result<(Self, SubtreeId)> {
+        // R107: the owner would refuse a handle in a snapshot, and any rank can show the file.
+        let is_read_only = options.flags() & OpenFlag::Write as u32 == 0;
+        if is_read_only && client.session().snapshot_routes.may_lead_into_snapshot(&path.target().path) {
+            match Box::pin(Self::open_in_snapshot(client, path, options.no_follow, options.directory)).await {
+                // The path may lead through a real `.snapshots`.
+                Err(error) if error.errno() != Errno::ENOENT && !error.is_retryable() => {}
+                opened => return opened,
+            }
+        }
         for _ in 0..MAX_OPENS {
             if let Some(opened) = Self::open_once(client, path, options).await? {
                 return Ok(opened);

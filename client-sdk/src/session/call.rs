@@ -7,7 +7,8 @@ use bytes::Bytes;
 use pando_mon_client::{Awaited, Waiting};
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::{
-    CloseRequest, Operation, OperationResult, ReclaimedHandle, Redirect, Request, operation_result::Result as Answer,
+    CloseRequest, Operation, OperationResult, ReclaimedHandle, Redirect, Request, SnapshotRoute,
+    operation_result::Result as Answer,
 };
 use pando_proto::operation::Effect;
 use pando_proto::{Epoch, Errno, Error, Rank, Reason, SubtreeId};
@@ -15,6 +16,8 @@ use pando_rpc::Backoff;
 
 use super::connection::Reply;
 use super::outgoing::Message;
+use super::routed_read::RoutedRead;
+use super::snapshot_routes::Plan;
 use super::targets::Targets;
 use super::window::RequestNumber;
 use super::{ConnectedOwner, Session, not_owner_error, unknown_subtree_error};
@@ -29,6 +32,8 @@ const MAX_IMMEDIATE_RETRIES: u32 = 8;
 const MAX_SEND_DELAY: Duration = Duration::from_millis(5);
 /// Time limit for an open that its caller gave up, and again for the close that follows.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait for a rank that answers a read in a snapshot in place of the owner.
+const MAX_PATIENCE: Duration = Duration::from_secs(20);
 
 /// How an operation finds its subtree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +97,10 @@ pub(crate) struct Call {
     is_deferrable: bool,
     /// The entry of the running call in the report to the mons (R59).
     waiting: Option<Waiting>,
+    /// The longest wait for any rank, if the call may still follow a route into a snapshot (R107).
+    patience: Option<Duration>,
+    /// The owner has given such a route to this call, which asks for no second one.
+    has_got_route: bool,
 }
 
 /// Result of one attempt to send an operation.
@@ -127,7 +136,15 @@ impl Call {
             is_cleanup: false,
             is_deferrable: false,
             waiting: None,
+            patience: None,
+            has_got_route: false,
         }
+    }
+
+    /// Lets any rank answer a read in a snapshot. Half of the call's time `limit` remains for the owner.
+    pub fn at_any_rank(mut self, limit: Duration) -> Self {
+        self.patience = Some(MAX_PATIENCE.min(limit / 2));
+        self
     }
 
     /// Lets each send wait for the next request to the same rank, for at most [`MAX_SEND_DELAY`].
@@ -240,11 +257,16 @@ impl Call {
             Some(number) => number.id(),
             None => self.number.insert(self.session.window.take().await).id(),
         };
+        let wants_snapshot_route = match self.plan() {
+            Plan::AskOwner => false,
+            Plan::AskForRoute => !self.has_got_route,
+            Plan::Follow(route, rank) => return Box::pin(self.follow_route(id, route, rank)).await,
+        };
         let owner = match self.find_owner().await {
             Ok(owner) => owner,
             Err(error) => return error.into(),
         };
-        let request = self.request(id, &owner);
+        let request = Request { wants_snapshot_route, ..self.request(id, &owner) };
         // The round is read before the send. So a reclaim that begins after the send changes it.
         let begin_use = || self.session.handles.lock().begin_use(&self.session.map.current(), owner.subtree);
         let reclaim_round = if self.depends_on_reclaims() { begin_use() } else { 0 };
@@ -278,6 +300,42 @@ impl Call {
             Ok(Err(error)) => Attempt::RetryLater(error),
             Err(_) => {
                 Attempt::RetryLater(Error::new(Reason::Unavailable, "the connection broke before the answer came"))
+            }
+        }
+    }
+
+    /// Decides whether another rank than the owner gets the next attempt (R107).
+    fn plan(&mut self) -> Plan {
+        let may_follow_route =
+            self.patience.is_some() && self.sent.is_none() && matches!(self.to, Destination::Path(_));
+        // The first call shortens the path by the known routes, so that it may begin with `.snapshots`.
+        if !may_follow_route || self.subtree_to_ask().is_err() || self.operation.snapshot_read().is_none() {
+            return Plan::AskOwner;
+        }
+        let path_version = self.targets.as_ref().map_or(0, |targets| targets.routes().0);
+        let session = &self.session;
+        session.snapshot_routes.plan(&session.map.current(), session.client, &self.operation, path_version)
+    }
+
+    /// Sends a read in a snapshot to any rank. If that fails, the owner gets all further attempts.
+    async fn follow_route(&mut self, id: u64, route: SnapshotRoute, rank: Rank) -> Attempt {
+        // R59: the mons must not blame the owner for this wait.
+        self.waiting = None;
+        let patience = self.patience.take().unwrap_or_default();
+        let read = RoutedRead { session: &self.session, route, rank, patience };
+        match read.run(id, &self.operation).await {
+            Some(Ok(mut result)) => {
+                if let Some(targets) = &self.targets {
+                    targets.complete_path_time(&mut result.answer);
+                }
+                Attempt::Done(Ok(result))
+            }
+            Some(Err(error)) => Attempt::Done(Err(self.with_original_path(error))),
+            None => {
+                // The rank may be the owner, and its late answer must not pass for that of the next attempt.
+                self.number = None;
+                self.waiting = self.session.begin_wait(ROOT_SUBTREE);
+                Attempt::RetryNow
             }
         }
     }
@@ -335,6 +393,8 @@ impl Call {
             second_subtree: second_subtree.0,
             to_subtree: owner.subtree.0,
             to_epoch: owner.epoch.0,
+            wants_snapshot_route: false,
+            uses_snapshot_route: false,
         }
     }
 
@@ -352,6 +412,13 @@ impl Call {
             None => Attempt::Done(Err(crate::Error::protocol("an empty result").into())),
             Some(Answer::Redirect(redirect)) => self.handle_redirect(redirect, owner).await,
             Some(Answer::Error(status)) => self.handle_error(Error::from_rpc_status(status), owner, reclaim_round),
+            Some(Answer::SnapshotRoute(route)) if !self.has_got_route => {
+                self.session.snapshot_routes.remember(&self.operation, route);
+                self.has_got_route = true;
+                self.sent = None;
+                self.number = None;
+                Attempt::RetryNow
+            }
             Some(mut answer) => {
                 if let Some(targets) = &self.targets {
                     targets.complete_path_time(&mut answer);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `call.rs` | one operation, from its request number to its result: retries, redirects |
 //! | `targets.rs`, `routes.rs` | the way of a path through several subtrees; remembered routes |
+//! | `snapshot_routes.rs`, `routed_read.rs` | the choice of a rank for a read in a snapshot, and that read (R107) |
 //! | `handles.rs`, `reclaim.rs` | open handles, and their registration with new owners (R19) |
 //! | `read_handle.rs` | handles for files that were opened under a lease (R33) |
 //! | `succession.rs` | the session of an earlier process goes on (R139) |
@@ -18,7 +19,9 @@ mod inline_limits;
 mod outgoing;
 mod read_handle;
 mod reclaim;
+mod routed_read;
 mod routes;
+mod snapshot_routes;
 mod succession;
 mod targets;
 mod window;
@@ -50,6 +53,7 @@ use inline_limits::InlineLimits;
 use outgoing::Message;
 pub(crate) use read_handle::ReadHandle;
 use routes::RouteCache;
+use snapshot_routes::SnapshotRoutes;
 pub(crate) use succession::EarlierSession;
 use window::Window;
 
@@ -94,6 +98,8 @@ pub(crate) struct Session {
     handles: Mutex<Handles>,
     /// The routes that crossings have announced (R16).
     routes: RouteCache,
+    /// The routes by which any rank answers reads in snapshots (R107).
+    pub snapshot_routes: SnapshotRoutes,
     /// This signal wakes the task that starts reclaims. A rank sends it by a Welcome.
     reclaim_needed: Notify,
     /// Says whether the cache has an open file whose lease has run out, and that has no handle yet (R33).
@@ -152,6 +158,7 @@ impl Session {
             connections: Mutex::default(),
             handles: Mutex::default(),
             routes: RouteCache::default(),
+            snapshot_routes: SnapshotRoutes::default(),
             reclaim_needed: Notify::new(),
             has_unprotected_files: OnceLock::new(),
             next_handle: AtomicU64::new(1),
@@ -176,7 +183,7 @@ impl Session {
         limit: Duration,
     ) -> BoxFuture<'_, crate::Result<CallResult>> {
         Box::pin(async move {
-            let mut call = Call::new(Arc::clone(self), operation, to);
+            let mut call = Call::new(Arc::clone(self), operation, to).at_any_rank(limit);
             let outcome = tokio::time::timeout(limit, pando_rpc::waiting_for("a rank", call.run())).await;
             outcome.unwrap_or_else(|_| Err(call.timed_out(limit)))
         })

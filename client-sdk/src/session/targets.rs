@@ -150,12 +150,7 @@ impl Targets {
 
     /// Extends the path time in an answer to the directories that the last rank has not seen (R163).
     pub fn complete_path_time(&self, answer: &mut Answer) {
-        let path_time = match answer {
-            Answer::ReadFile(file) => &mut file.path_time,
-            Answer::Readdir(page) => &mut page.path_time,
-            _ => return,
-        };
-        *path_time = self.states[0].as_ref().map_or(0, |state| state.path_time).max(*path_time);
+        raise_path_time(answer, self.states[0].as_ref().map_or(0, |state| state.path_time));
     }
 
     /// Replaces the path in an error by the path that the caller gave. The server names the path of its last request,
@@ -189,6 +184,16 @@ impl Targets {
             *field = Some(state.original);
         }
     }
+}
+
+/// Makes the path time in an answer cover a further part of the path (R163).
+pub(super) fn raise_path_time(answer: &mut Answer, at_least: i64) {
+    let path_time = match answer {
+        Answer::ReadFile(file) => &mut file.path_time,
+        Answer::Readdir(page) => &mut page.path_time,
+        _ => return,
+    };
+    *path_time = at_least.max(*path_time);
 }
 
 /// The part of a path after the component that ends at `end`.

@@ -262,6 +262,9 @@ async fn submit(
         return Ok(());
     }
     let Requests { lowest_unanswered, requests: mut remaining, .. } = requests;
+    for request in remaining.extract_if(.., |request| request.uses_snapshot_route) {
+        registry.routed_reads.submit(connection, request, Stopwatch::start(registry.clock.boottime()));
+    }
     while let Some(first) = remaining.first() {
         // Most frames are for one subtree.
         let addressed = first.subtree;

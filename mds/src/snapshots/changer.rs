@@ -170,19 +170,27 @@ impl Changer {
                     Some(done) => info_of(done),
                     None => {
                         map.check_room_beside_lock(subtree)?;
+                        // R107: a client may still have a route from this name to an earlier snapshot.
+                        let is_namesake = |it: &Snapshot| it.subtree == subtree.0 && it.name == wanted.name;
+                        if !wanted.name.is_empty() && map.all_snapshots().any(is_namesake) {
+                            cutter.await_snapshot_servers().await?;
+                        }
                         info_of(&cutter.take(wanted).await?)
                     }
                 }));
             }
             // The actor asks for these in other ways.
             Change::Index(_) | Change::Present(_) | Change::Hold(_) => {}
-            Change::Remove(_) if done.is_some() => {}
             Change::Remove(name) => {
-                let found = map.find_snapshot(subtree, name.as_bytes()).ok_or_else(|| unknown(name.as_bytes()))?;
-                map.check_not_locked(found)?;
-                let numbers = vec![found.number];
-                let removal = RemoveSnapshots { numbers, client_id: client.0, request, is_expiry: false };
-                mons.change_snapshots(MapChange::Remove(removal)).await?;
+                if done.is_none() {
+                    let found = map.find_snapshot(subtree, name.as_bytes()).ok_or_else(|| unknown(name.as_bytes()))?;
+                    map.check_not_locked(found)?;
+                    let numbers = vec![found.number];
+                    let removal = RemoveSnapshots { numbers, client_id: client.0, request, is_expiry: false };
+                    mons.change_snapshots(MapChange::Remove(removal)).await?;
+                }
+                // The snapshot is removed in any case. A rank that stays silent gets the map with its next lease (R13).
+                let _ = cutter.await_snapshot_servers().await;
             }
             Change::Schedule(schedule) => {
                 let schedule = Some(schedule).filter(|schedule| schedule.every_seconds > 0);

@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::backends::Backends;
 use crate::excerpts::read_pool;
+use crate::map_confirmations::{await_confirmations, snapshot_servers};
 
 /// The longest wait for exclusive leases. A silent client loses them after 10 s (R40).
 pub(crate) const DOWNGRADE_TIME: Duration = Duration::from_secs(15);
@@ -176,8 +177,20 @@ impl Cutter {
         within(HOLD_TIME, "an OSD does not answer", self.backends.objects.await_map()).await
     }
 
-    /// Waits until all subtrees have this map, and all their batches from before it are in the pool.
+    /// Waits until no rank answers reads in a snapshot that is closed in the present map (R107).
+    pub async fn await_snapshot_servers(&self) -> Result<(), Error> {
+        let map = self.maps.current();
+        await_confirmations(&*self.backends.peers, &self.maps, snapshot_servers(&map), map.epoch).await
+    }
+
+    /// Waits until all ranks have this map, and all batches from before it are in the pool.
     pub async fn settle(&self, map: &ClusterMap) -> Result<(), Error> {
+        // R107: a rank without subtrees reads snapshots too. The others get the map with their step.
+        let mut idle_ranks = snapshot_servers(map);
+        for subtree in map.subtrees.values() {
+            idle_ranks.remove(&subtree.owner);
+        }
+        await_confirmations(&*self.backends.peers, &self.maps, idle_ranks, map.epoch).await?;
         let settling = async { self.synchronize(map, SynchronizeStep::Settle, 0, &BTreeSet::new()).await.map(drop) };
         within(DOWNGRADE_TIME, "a rank or one of its OSDs does not answer", settling).await
     }

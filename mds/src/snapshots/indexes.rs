@@ -26,6 +26,8 @@ use crate::full_pgs::FullPgs;
 /// The cache takes one part in so many of the rank's budget, beside that budget (I8).
 const CACHE_SHARE: u64 = 8;
 const MAX_CACHE_BYTES: u64 = 1 << 30;
+/// The time for which one attempt of a promotion or of a listing waits for an index.
+pub(crate) const INDEX_WAIT: Duration = Duration::from_secs(2);
 /// The pause between two looks at the map while a fill waits for an index.
 const WAIT_PAUSE: Duration = Duration::from_millis(20);
 

@@ -6,18 +6,21 @@ use std::sync::Arc;
 
 use pando_cluster_map::ClusterMap;
 use pando_mds_core::excerpt::{Excerpt, Identity, ReadContext};
-use pando_mds_core::snapshots::{PathRead, ShownCache, SourceRead, TreeListing, read_lent};
+use pando_mds_core::snapshots::{PathRead, ShownCache, SourceRead, read_lent};
 use pando_mon_client::MapWatch;
 use pando_proto::mds::operation_result::Result as Reply;
-use pando_proto::mds::{BorrowRequest, CloneTreeRequest, InodeRecord, ListSnapshotsResponse, SnapshotInfo};
+use pando_proto::mds::{
+    BorrowRequest, CloneTreeRequest, InodeRecord, ListSnapshotsResponse, ListTreeResponse, SnapshotInfo,
+};
 use pando_proto::osd::ObjectToken;
 use pando_proto::{ClientId, Epoch, Ino, Result, SubtreeId};
 
 use super::changer::info_of;
-use super::holdings;
+use super::{INDEX_WAIT, holdings};
 use crate::backends::Backends;
 use crate::excerpts::read_pool;
 use crate::permit::Permit;
+use crate::subtree::ActorDeps;
 
 impl Identity for Permit {
     fn may_read_in(&self, subtree: SubtreeId) -> bool {
@@ -60,10 +63,18 @@ impl Reader {
         self.run(|context| read.run(context)).await
     }
 
-    /// Finds the directory of a `ListTree`.
-    pub async fn begin_listing(&self, mut read: PathRead) -> Result<TreeListing> {
+    /// Answers a `ListTree` (R157).
+    pub async fn list_tree(&self, deps: &ActorDeps, mut read: PathRead, awaits_index: bool) -> Result<Reply> {
         let limits = self.permit.as_ref().map(|permit| permit.limits(true));
-        self.run(|context| read.begin_listing(context, limits.as_ref())).await
+        let listing = self.run(|context| read.begin_listing(context, limits.as_ref())).await?;
+        if awaits_index && let Some(origin) = listing.origin() {
+            // The client repeats the request, so that a slow index keeps no other read waiting.
+            let waiting = deps.indexes.wait_for(&deps.maps, &deps.full_pgs, origin);
+            if tokio::time::timeout(INDEX_WAIT, waiting).await.is_err() {
+                return Ok(Reply::ListTree(ListTreeResponse { is_indexing: true, ..ListTreeResponse::default() }));
+            }
+        }
+        deps.indexes.read_listing(&deps.maps, listing).await.map(Reply::ListTree)
     }
 
     /// Returns the source of a clone in the subtree `own`, and the number of its snapshot.

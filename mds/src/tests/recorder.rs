@@ -337,9 +337,12 @@ impl Peers for Recorder {
         self.call(line, || Ok(SynchronizeResponse { writers: writers.unwrap_or_default() }))
     }
 
+    fn await_map(&self, _: String, _: Epoch) -> Io<()> {
+        Box::pin(async { Ok(()) })
+    }
+
     not_called! {
         import(String, mpsc::Receiver<ImportFrame>) -> ImportResponse;
-        await_map(String, Epoch) -> ();
         prepare(String, PrepareRequest) -> PrepareResponse;
     }
 }

@@ -94,6 +94,8 @@ pub enum Feature {
     FileLeases,
     /// One call renews all lease streams of a session at a rank (R31).
     JointRenewals,
+    /// Any rank answers the reads that follow a route into a snapshot (R107).
+    SnapshotRoutes,
 }
 
 impl Feature {
@@ -140,6 +142,7 @@ impl Feature {
             | Self::WholeCopies
             | Self::FileLeases
             | Self::JointRenewals
+            | Self::SnapshotRoutes
             | Self::LastingTrashes => 5,
         }
     }

@@ -3,12 +3,14 @@
 //! One client changes a tree over several subtrees, with links and renames that leave it. It notes each state. Another
 //! client makes snapshots meanwhile. Each one has to be a state from the time of its call, and may never change. That
 //! client also clones, changes the clones, makes snapshots of them, and removes all of these in any order.
+//! It reads the snapshots through all ranks, none of which may show one after its removal (R107).
 
 mod changes;
 
 use std::cell::RefCell;
 use std::time::Duration;
 
+use pando_client::internal::reads_at_other_ranks;
 use pando_client::{Client, DifferenceKind, Errno, Error};
 use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
@@ -21,6 +23,8 @@ use crate::tree::View;
 
 /// The name under which a run counts the snapshots that it has compared with the states of the writer.
 pub const CHECKED: &str = "checked snapshot";
+/// The name under which a run counts the reads that another rank than the owner has answered.
+pub const READ_AT_OTHER_RANK: &str = "read at another rank";
 const ALL: &str = "/snap";
 const TOP: &str = "/snap/in";
 /// The directories of the writer, which the administrator splits and moves.
@@ -28,6 +32,8 @@ pub(crate) const DIRS: [&str; 6] = [TOP, "/snap/in/a", "/snap/in/a/b", "/snap/in
 /// The longest pauses of both clients.
 const WRITER_PAUSE: Duration = Duration::from_millis(120);
 const KEEPER_PAUSE: Duration = Duration::from_millis(600);
+/// The paths of a removed snapshot that the keeper looks for.
+const PROBES_AFTER_REMOVAL: usize = 2;
 
 /// The states of the tree. The last one may be under way.
 #[derive(Default)]
@@ -259,7 +265,14 @@ impl<'h> Keeper<'h> {
     async fn remove_snapshot(&mut self, at: usize) -> Result<(), String> {
         let kept = self.snapshots.swap_remove(at);
         expect(&self.plain.client, &kept.path(), &kept.view).await?;
-        self.plain.client.remove_snapshot(&kept.dir, &kept.name).await.map_err(text)
+        let client = &self.plain.client;
+        client.remove_snapshot(&kept.dir, &kept.name).await.map_err(text)?;
+        for path in kept.view.keys().take(PROBES_AFTER_REMOVAL).map(|path| format!("{}{path}", kept.path())) {
+            if client.try_exists(&path).await.map_err(text)? {
+                return Err(format!("R107: {path} outlasts its snapshot"));
+            }
+        }
+        Ok(())
     }
 
     /// Removes a clone with its snapshots. Some clones are not read before, and so go without a fill.
@@ -293,6 +306,7 @@ impl<'h> Keeper<'h> {
                 _ => {}
             }
         }
+        self.tally.done.insert(READ_AT_OTHER_RANK.to_owned(), reads_at_other_ranks(&self.plain.client));
         Ok(())
     }
 }

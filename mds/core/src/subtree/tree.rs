@@ -126,6 +126,11 @@ impl View<'_> {
     /// Adds the subtrees below a directory whose route versions were not raised yet.
     fn collect_routes(&mut self, dir: Ino, inode: &Inode) -> OpResult<()> {
         let (root, count) = (self.root(), self.ns.bounds.children.len());
+        // R107: the routes into the root's snapshots have the version of this subtree.
+        let own = self.ns.config.subtree;
+        if dir == root && self.ns.coverage.shows_snapshots && !self.ctx.routes.contains(&own) {
+            self.routes.push(own);
+        }
         // A directory without subdirectories has no subtree below it.
         if count == 0 || !is_dir(inode) || inode.nlink <= 2 {
             return Ok(());

@@ -200,6 +200,7 @@ impl Shell {
 
     /// Repeats a decision until it has a result, and commits its change.
     fn decide(&mut self, mut decide: impl FnMut(&mut Namespace, &Context) -> Outcome) -> Result<Reply, Error> {
+        self.context.routes.clear();
         for _ in 0..MAX_ROUNDS {
             match decide(&mut self.ns, &self.context) {
                 Outcome::Done(done) => {
@@ -215,6 +216,7 @@ impl Shell {
                     self.next_number += INOS_PER_RANGE + 1;
                     Arc::make_mut(&mut self.map).ino_cursors.insert(shard, self.next_number);
                 }
+                Outcome::NeedRoutes(subtrees) => self.context.routes.extend(subtrees),
                 Outcome::NeedSpill(ino) => {
                     let (intent, _) = self.ns.begin_spill(ino, 0, &self.context).unwrap();
                     self.commit(intent);

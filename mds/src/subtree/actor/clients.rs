@@ -105,7 +105,8 @@ impl Subtree {
         let addressed_subtree = if request.subtree == 0 { ROOT_SUBTREE.0 } else { request.subtree };
         let operation = request.operation.unwrap_or_default();
         self.reclaims.begin(client, &operation);
-        let job = self.new_timed_job(Work::Operation(operation), client, id, to, stopwatch);
+        let mut job = self.new_timed_job(Work::Operation(operation), client, id, to, stopwatch);
+        job.wants_snapshot_route = request.wants_snapshot_route;
         self.enqueue(Job { maybe_duplicate, route_versions, second_subtree, addressed_subtree, ..job });
     }
 

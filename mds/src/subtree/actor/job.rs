@@ -107,6 +107,8 @@ pub(in crate::subtree) struct Job {
     pub bytes: usize,
     /// Versions of the routes that the client used for the two targets (R16). 0 means that the client used no route.
     pub route_versions: [u64; 2],
+    /// The client takes a route into a snapshot in place of the answer (R107).
+    pub wants_snapshot_route: bool,
     /// The subtree to which the second route leads.
     pub second_subtree: SubtreeId,
     /// The subtree that the request names: this one, or a subtree that was merged into this one.

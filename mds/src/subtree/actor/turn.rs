@@ -301,6 +301,7 @@ impl Subtree {
             session_live_at: self.view.map.epoch,
             bytes,
             route_versions: [0, 0],
+            wants_snapshot_route: false,
             second_subtree: pando_proto::SubtreeId(0),
             addressed_subtree: self.own.subtree.0,
             raised_routes: SmallVec::new(),

@@ -36,6 +36,10 @@ impl Subtree {
         let Some(mut job) = self.route_change.and_then(|job| self.jobs.resume(job)) else { return };
         match raised {
             Ok(subtrees) => {
+                // The job itself has outdated the route by which its client came. Any further raise still ends it.
+                if subtrees.contains(&self.own.subtree) && job.route_versions[0] != 0 {
+                    job.route_versions[0] += 1;
+                }
                 job.raised_routes.extend(subtrees);
                 self.jobs.push_front(job);
             }

@@ -17,7 +17,6 @@ use pando_proto::{Error, Reason};
 use tokio::sync::{Semaphore, oneshot};
 
 use super::expiry::RuleChange;
-use super::snapshot_jobs::list_tree;
 use crate::backends::Io;
 use crate::subtree::actor::Subtree;
 use crate::subtree::actor::errors::overloaded;
@@ -109,6 +108,16 @@ impl PoolReads {
 impl Subtree {
     /// Parks a job until its task has the answer. The answer leaves when `reads` are durable.
     pub(in crate::subtree) fn continue_with(&mut self, job: Job, task: Task, reads: Reads) {
+        // R16: a route that is given during a change of routes would outlast that change.
+        if let Task::ReadSnapshot(path) | Task::ListTree(path, _) = &task
+            && job.wants_snapshot_route
+            && self.route_change.is_none()
+            && let Some(route) = path.route(&self.view.map)
+        {
+            self.release_job(&job);
+            let result = OperationResult { result: Some(Reply::SnapshotRoute(route)) };
+            return self.reply_when_durable(job, result, reads, None);
+        }
         let (reader, map) = (self.reader_for(&job), self.deps.maps.current());
         // The pool has to show each change that was answered before, also in the further shards of its batch (R5).
         let newest = self.commits.unsettled().map(|(_, newest)| newest);
@@ -120,12 +129,11 @@ impl Subtree {
             Task::ListChanges(path) => {
                 Box::pin(limits.list_changes(async move { reader.answer(PathRead::new(path, map)).await }))
             }
-            Task::ListTree(path, awaits_index) => Box::pin(limits.limited(list_tree(
-                Rc::clone(&self.deps),
-                reader,
-                PathRead::new(path, map),
-                awaits_index,
-            ))),
+            Task::ListTree(path, awaits_index) => {
+                let deps = Rc::clone(&self.deps);
+                let read = PathRead::new(path, map);
+                Box::pin(limits.limited(async move { reader.list_tree(&deps, read, awaits_index).await }))
+            }
             Task::ListSnapshots => self.list_snapshots(reader),
             Task::ChangeSnapshots(change) => self.change_snapshots(&job, change),
             Task::ListClones(request, dir) => Box::pin(limits.limited(async move {

@@ -4,20 +4,18 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::Either;
 use pando_cluster_map::{ClusterMap, Feature};
 use pando_mds_core::api::{self, Done, Outcome, Purpose};
 use pando_mds_core::clones::check_unused;
-use pando_mds_core::snapshots::{ChangeStep, PathRead, SnapshotChange};
+use pando_mds_core::snapshots::{ChangeStep, SnapshotChange};
 use pando_mds_core::usage::{check_promoted_size, limits_promotions};
 use pando_proto::mds::change_snapshot_request::Change;
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::{
     ChangeSnapshotResponse, CloneState, CloneTreeRequest, DraftKind, FileKind, LinkRule, ListSnapshotsResponse,
-    ListTreeResponse,
 };
 use pando_proto::mon::change_snapshots_request::Change as MapChange;
 use pando_proto::rights::Right;
@@ -27,7 +25,7 @@ use super::cut::Cuts;
 use super::replacements::{ReplacementConditions, Verdict};
 use crate::backends::Io;
 use crate::ownership::Ownership;
-use crate::snapshots::{self, Changer, Cutter, Reader, info_of};
+use crate::snapshots::{self, Changer, Cutter, INDEX_WAIT, Reader, info_of};
 use crate::subtree::actor::Subtree;
 use crate::subtree::actor::deps::ActorDeps;
 use crate::subtree::actor::errors::retry_now;
@@ -36,9 +34,6 @@ use crate::subtree::actor::jobs::WaitFor;
 use crate::subtree::actor::map_view::MapView;
 use crate::subtree::actor::messages::Event;
 use crate::subtree::leases::LeaseEvent;
-
-/// The time for which one attempt of a promotion waits for the index of the new tree.
-const INDEX_WAIT: Duration = Duration::from_secs(2);
 
 /// Starts the sweep of the clones before the first one gets an end (R128).
 async fn allow_ends(deps: &ActorDeps) -> Result<(), Error> {
@@ -103,24 +98,6 @@ async fn prepare_clone(
         check_promoted_size(&map, own, &head.ok_or_else(|| retry_now("the new tree has no index yet"))?)?;
     }
     Ok(Prepared::Source(source, number))
-}
-
-/// Answers a `ListTree` (R157).
-pub(super) async fn list_tree(
-    deps: Rc<ActorDeps>,
-    reader: Reader,
-    read: PathRead,
-    awaits_index: bool,
-) -> Result<Reply, Error> {
-    let listing = reader.begin_listing(read).await?;
-    if awaits_index && let Some(origin) = listing.origin() {
-        // The client repeats the request, so that a slow index keeps no other read waiting.
-        let waiting = deps.indexes.wait_for(&deps.maps, &deps.full_pgs, origin);
-        if tokio::time::timeout(INDEX_WAIT, waiting).await.is_err() {
-            return Ok(Reply::ListTree(ListTreeResponse { is_indexing: true, ..ListTreeResponse::default() }));
-        }
-    }
-    deps.indexes.read_listing(&deps.maps, listing).await.map(Reply::ListTree)
 }
 
 fn changer_for(job: &Job, view: &MapView) -> Changer {

@@ -69,6 +69,8 @@ struct Sum {
     losses: u64,
     /// Number of snapshots that were compared with the states of their writer.
     cuts: u64,
+    /// Number of reads in snapshots that another rank than the owner has answered.
+    shared: u64,
 }
 
 impl Sum {
@@ -86,6 +88,7 @@ impl Sum {
             apart: outcome.count(CALLS_WITH_FILE_LEASES),
             losses: outcome.count(LOSSES),
             cuts: outcome.count(pando_sim::snapshot_load::CHECKED),
+            shared: outcome.count(pando_sim::snapshot_load::READ_AT_OTHER_RANK),
         }
     }
 
@@ -103,10 +106,11 @@ impl Sum {
             apart,
             losses,
             cuts,
+            shared,
         } = self;
         format!(
             "{SAID} {runs} {operations} {faults} {histories} {undecided} {seconds} {across} {bereft} {local} {apart} \
-             {losses} {cuts}"
+             {losses} {cuts} {shared}"
         )
     }
 
@@ -114,8 +118,21 @@ impl Sum {
     fn heard(text: &str) -> Option<Self> {
         let line = text.lines().find_map(|line| line.strip_prefix(SAID))?;
         let figures: Vec<u64> = line.split_whitespace().map_while(|figure| figure.parse().ok()).collect();
-        let &[runs, operations, faults, histories, undecided, seconds, across, bereft, local, apart, losses, cuts] =
-            figures.as_slice()
+        let &[
+            runs,
+            operations,
+            faults,
+            histories,
+            undecided,
+            seconds,
+            across,
+            bereft,
+            local,
+            apart,
+            losses,
+            cuts,
+            shared,
+        ] = figures.as_slice()
         else {
             return None;
         };
@@ -132,6 +149,7 @@ impl Sum {
             apart,
             losses,
             cuts,
+            shared,
         })
     }
 
@@ -148,6 +166,7 @@ impl Sum {
         self.apart += other.apart;
         self.losses += other.losses;
         self.cuts += other.cuts;
+        self.shared += other.shared;
     }
 }
 
@@ -180,6 +199,7 @@ fn every_seed_keeps_its_snapshots_and_clones() {
     let sum = run_seeds("every_seed_keeps_its_snapshots_and_clones", Plan::with_snapshots, SEEDS_WITH_SNAPSHOTS);
     println!("{} snapshots and clones were compared with the writer's states", sum.cuts);
     assert!(sum.cuts >= sum.runs, "R105: hardly any snapshot was made");
+    assert!(sum.shared >= 10 * sum.runs, "R107: other ranks than the owners answered only {} reads", sum.shared);
 }
 
 /// Runs the plans of many seeds. `test` is the name of the calling test, for child processes. Returns their sums.

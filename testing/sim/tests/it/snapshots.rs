@@ -7,6 +7,7 @@ mod cuts;
 mod indexes;
 mod links;
 mod replacements;
+mod routes;
 mod sweep;
 mod versions;
 mod workspaces;

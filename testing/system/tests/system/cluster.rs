@@ -11,6 +11,7 @@ mod old_program;
 mod processes;
 mod rank_processes;
 mod security;
+mod shared_snapshots;
 mod sparse;
 mod subtrees;
 mod transactions;

@@ -14,6 +14,7 @@
 //! | `places` | the present place of an inode, and the right that follows from it |
 //! | `reads` | the reads of an operation below `.snapshots`, of the source of a clone, and of a lent content |
 //! | `records` | the records of the pool as a snapshot has them |
+//! | `routes` | the routes by which clients read a snapshot at any rank |
 //! | `shown` | an inode below `.snapshots` |
 //! | `slice` | the read of the entries for a fill |
 //! | `summary` | the facts about a whole tree that follow from its index |
@@ -33,6 +34,7 @@ pub(crate) mod ops;
 mod places;
 mod reads;
 mod records;
+mod routes;
 mod shown;
 mod slice;
 mod summary;
@@ -58,6 +60,7 @@ pub use self::ops::{ChangeStep, FULL, SnapshotChange, check_change, never_promot
 pub(crate) use self::places::Places;
 pub use self::reads::{PathRead, SnapshotPath, SourceRead, has_change_mark, origin_of_top, read_lent};
 pub(crate) use self::records::AtSnapshot;
+pub use self::routes::{ask_owner, check_route, for_client};
 pub use self::shown::ShownCache;
 pub use self::slice::{MAX_SLICE_INODES, SliceRead};
 pub use self::summary::taker_of;

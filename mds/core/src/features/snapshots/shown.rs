@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lru::LruCache;
+use pando_cluster_map::ClusterMap;
 use pando_proto::Ino;
 use pando_proto::mds::{Attr, InodeRecord, Origin};
 use pando_proto::snapshots::number_below;
@@ -17,27 +18,39 @@ use crate::store::inode::{Dentry, attr, cost, encode, is_dir, lasting_ino};
 const CACHED_INODES: NonZeroUsize = NonZeroUsize::new(4096).unwrap();
 const MAX_CACHED_BYTES: usize = 1024;
 
-/// The inodes that were read last, by the shown number of their directory and their name. They never change.
+/// The inodes that were read last, by the shown number of their directory and their name. Only a repair changes them.
 #[derive(Debug)]
-pub struct ShownCache(LruCache<(Ino, Bytes), Shown, FxBuildHasher>);
+pub struct ShownCache {
+    inodes: LruCache<(Ino, Bytes), Shown, FxBuildHasher>,
+    /// The number of the last loss when the inodes were read, and whether it still awaited its check.
+    loss: (u64, bool),
+}
 
 impl Default for ShownCache {
     fn default() -> Self {
         // The cache takes its memory only when it is used.
-        let mut cache = LruCache::unbounded_with_hasher(FxBuildHasher);
-        cache.resize(CACHED_INODES);
-        Self(cache)
+        let mut inodes = LruCache::unbounded_with_hasher(FxBuildHasher);
+        inodes.resize(CACHED_INODES);
+        Self { inodes, loss: (0, false) }
     }
 }
 
 impl ShownCache {
+    /// Drops the inodes from before a loss or its check, because a repair may have marked them since (R115).
+    pub(super) fn follow_losses(&mut self, map: &ClusterMap) {
+        let loss = (map.last_loss(), map.has_unchecked_loss());
+        if std::mem::replace(&mut self.loss, loss) != loss {
+            self.inodes.clear();
+        }
+    }
+
     pub(super) fn get(&mut self, dir: Ino, name: &Bytes) -> Option<Shown> {
-        self.0.get(&(dir, name.clone())).cloned()
+        self.inodes.get(&(dir, name.clone())).cloned()
     }
 
     pub(super) fn put(&mut self, dir: Ino, name: Bytes, shown: &Shown) {
         if cost(&shown.inode) <= MAX_CACHED_BYTES {
-            self.0.put((dir, name), shown.clone());
+            self.inodes.put((dir, name), shown.clone());
         }
     }
 }

@@ -71,6 +71,7 @@ impl<'a, 'b> SnapshotTree<'a, 'b> {
     pub fn new(request: &'a mut Request, context: &'a mut ReadContext<'b>, dir: &Inode) -> Self {
         let way = vec![(Bytes::from_static(DIRECTORY.as_bytes()), Shown::list_of(request.root, dir))];
         let places = Places::new(context.map);
+        context.cache.follow_losses(context.map);
         Self { places, request, context, way, listed: FxHashMap::default(), entered: None, path_time: dir.placed_at }
     }
 

@@ -121,7 +121,11 @@ impl Forest {
                     assert!(!children.is_empty());
                     for child in children {
                         assert!(!context.routes.contains(&child), "R16: {child} is asked for once");
-                        assert_eq!(self.map[&child].parent.unwrap().0, subtree, "R16: a child");
+                        if child == subtree {
+                            assert!(self.at(subtree).ns.coverage().shows_snapshots, "R107: the root has snapshots");
+                        } else {
+                            assert_eq!(self.map[&child].parent.unwrap().0, subtree, "R16: a child");
+                        }
                         context.routes.push(child);
                         self.raise(child);
                     }

@@ -113,9 +113,12 @@ fn r108_a_rank_with_an_old_map_gets_a_whole_clone_or_an_error() {
             let removing = async {
                 sleep(SECOND / 50 * round).await;
                 world.cluster.inject(Fault::Freeze("mds-2".into())).await;
-                c.remove_snapshot("/s", "v1").await.unwrap();
-                sleep(SECOND).await;
-                world.cluster.inject(Fault::Thaw("mds-2".into())).await;
+                // The answer to the removal waits for the frozen rank (R107).
+                let thawing = async {
+                    sleep(SECOND).await;
+                    world.cluster.inject(Fault::Thaw("mds-2".into())).await;
+                };
+                tokio::join!(c.remove_snapshot("/s", "v1"), thawing).0.unwrap();
             };
             let (cloned, ()) = tokio::join!(c.clone_tree(top, &clone), removing);
             sleep(SWEEP_TIME).await;

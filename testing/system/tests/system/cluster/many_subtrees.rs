@@ -38,7 +38,7 @@ async fn connect(cluster: &LocalCluster) -> Client {
     Client::builder(cluster.mon_addresses()).root_user().connect().await.unwrap()
 }
 
-async fn counter(address: &str, name: &str) -> u64 {
+pub(super) async fn counter(address: &str, name: &str) -> u64 {
     let address = address.to_owned();
     let text = tokio::task::spawn_blocking(move || http_get(&address, "localhost", "/metrics")).await.unwrap();
     text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).unwrap()

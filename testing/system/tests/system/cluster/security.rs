@@ -3,6 +3,7 @@
 mod limits;
 mod modified_client;
 mod rights;
+mod snapshot_routes;
 mod squash;
 mod tokens;
 
