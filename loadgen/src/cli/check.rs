@@ -19,7 +19,7 @@ use crate::{inline_limit, output};
 /// Options of a cluster in this process.
 const CLUSTER: [&str; 8] = ["mons", "osds", "replicas", "engine", "engines", "mds_cache_mib", "inline_limit", "data"];
 /// Options for files that a run writes.
-const FILES: [&str; 3] = ["json", "html", "record_acks"];
+const FILES: [&str; 4] = ["json", "html", "record_acks", "chart"];
 
 /// Options that were given on the command line, without defaults.
 struct Given<'a>(&'a ArgMatches);
@@ -159,6 +159,10 @@ fn floor(args: &FloorArgs, given: &Given<'_>) -> anyhow::Result<()> {
 
 fn multi_mds(args: &multi_mds::Options, given: &Given<'_>) -> anyhow::Result<()> {
     trace_phases(&args.phases, &TargetName::Embedded)?;
+    ensure!(
+        args.cache.len() == 1 || args.generated.workloads.is_some(),
+        "a replay has one kind of clients: give --cache one value, or choose --workloads"
+    );
     ensure!(
         args.spread || args.rotate.is_zero() || !given.has("rotate"),
         "trees that are not spread over the ranks cannot rotate: leave --rotate out, or use --spread true"

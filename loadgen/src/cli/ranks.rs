@@ -95,7 +95,7 @@ pub(super) enum ExperimentCommand {
     /// Needs root, /dev/fuse, cgroups, 20 GB of disk, and the packages util-linux and iproute2. The programs `pando`
     /// and `pando-mds` must be beside `loadgen`.
     All(posts::Options),
-    /// Replays the same trace with growing numbers of ranks, each with the same share of a CPU.
+    /// Runs the same load on growing numbers of ranks, each with the same share of a CPU.
     ///
     /// The model is an experiment on CephFS: each client builds a kernel in its own tree, and each metadata server has
     /// one core. There, every daemon has its own machine, and the clients compile between their calls.
@@ -109,6 +109,9 @@ pub(super) enum ExperimentCommand {
     /// and the sum of latencies is the number of clients times the duration. The default is four to five times the
     /// duration of an operation at a rank with that share: 16 clients saturate one rank, and hardly wait if there are
     /// enough ranks.
+    ///
+    /// With --workloads, generated workloads replace the replay, and the table compares the balancer with a placement
+    /// by hand and with one rank.
     MultiMds(multi_mds::Options),
     /// Measures which files are worth storing with their inodes, and the cost to the inode cache.
     ///

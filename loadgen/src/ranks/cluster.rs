@@ -107,6 +107,23 @@ impl Cluster {
         Ok(())
     }
 
+    /// Limits each running rank to a share of one CPU, if the ranks are processes that have started without a limit.
+    pub fn limit_cpu(&mut self, percent: u32) -> anyhow::Result<()> {
+        let Some(processes) = &mut self.processes else { return Ok(()) };
+        let found = Quotas::find()?;
+        for (rank, program) in &processes.running {
+            let quota = found.make(&rank.to_string(), percent)?;
+            quota.add(program.process().id())?;
+            processes.quotas.insert(*rank, quota);
+        }
+        Ok(())
+    }
+
+    /// Lets the ranks use any amount of CPU time from now on.
+    pub fn lift_cpu_limits(&self) -> anyhow::Result<()> {
+        self.processes.iter().flat_map(|processes| processes.quotas.values()).try_for_each(Quota::lift)
+    }
+
     /// Returns the CPU time of each rank until now, if the ranks are processes.
     pub fn cpu_seconds(&self) -> Option<BTreeMap<u32, f64>> {
         let processes = self.processes.as_ref()?;

@@ -3,16 +3,37 @@
 //!
 //! The share must be small enough to leave CPU time for clients, OSDs and the mon at the largest number of ranks. The
 //! columns "of share %" and "machine %" show whether that was the case.
+//!
+//! With `--workloads`, generated workloads run for a fixed time instead:
+//!
+//! | file | content |
+//! |---|---|
+//! | `generated` | the options, and the order of the runs |
+//! | `workload` | the workloads, their trees, and their placement by hand |
+//! | `measurement`, `load` | one run, and the state that its clients share |
+//! | `client`, `jobs` | the calls of the clients |
+//! | `figures`, `output` | the results, their table and their chart |
+
+mod client;
+pub mod figures;
+mod generated;
+mod jobs;
+mod load;
+mod measurement;
+mod output;
+pub mod workload;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use clap::builder::ArgPredicate::IsPresent;
 use pando_grammar::duration::{self, DAY, MICROSECOND, MILLISECOND, MINUTE, SECOND};
 use pando_local_cluster::MAX_MDS;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use self::generated::GeneratedArgs;
 use super::cluster::{Cluster, Plan};
 use super::html;
 use super::observe::Observed;
@@ -29,6 +50,7 @@ use crate::trace::{self, PhaseName, Trace};
 /// Options of the experiment.
 #[derive(clap::Args)]
 #[command(mut_arg("osds", |arg| arg.default_value("1")), mut_arg("replicas", |arg| arg.default_value("1")))]
+#[command(mut_arg("engine", |arg| arg.default_value_if("workloads", IsPresent, "memory")))]
 pub struct Options {
     /// `small`, `medium` or a file.
     #[arg(long, default_value = "kernel-medium")]
@@ -38,12 +60,15 @@ pub struct Options {
     pub(crate) phases: Vec<PhaseName>,
     /// Numbers of ranks to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 2, 3], value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_MDS)))]
+    #[arg(default_value_if("workloads", IsPresent, "1,6"))]
     ranks: Vec<u32>,
     /// Numbers of clients to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [8, 16], value_parser = clap::value_parser!(u32).range(1..=65536))]
+    #[arg(default_value_if("workloads", IsPresent, None))]
     clients: Vec<u32>,
     /// Share of one CPU per rank, enforced by cgroups. With 0, ranks are threads of this process, without a limit.
     #[arg(long, value_name = "PERCENT", default_value_t = 10, value_parser = clap::value_parser!(u32).range(0..=100))]
+    #[arg(default_value_if("workloads", IsPresent, "3"))]
     rank_cpu: u32,
     /// Simulated compute time after each operation. Clients sleep at least 2 ms at a time, and latencies exclude it.
     #[arg(long, value_name = "MICROSECONDS", default_value = "2500")]
@@ -59,10 +84,11 @@ pub struct Options {
     #[arg(value_parser = duration::within(SECOND, Duration::ZERO..=DAY))]
     pub(crate) rotate: Duration,
     /// Gives each client a lease-based cache, like a mount. A build then needs far less of a rank's CPU, so lower
-    /// --rank-cpu and --think-us.
-    #[arg(long)]
-    cache: bool,
-    /// Mode of the balancer [default: `off` if the trees are distributed, else `auto`].
+    /// --rank-cpu and --think-us. With --workloads, `false,true` measures both kinds of clients.
+    #[arg(long, value_name = "BOOL", value_delimiter = ',', num_args = 0..=1)]
+    #[arg(default_value = "false", default_missing_value = "true")]
+    pub(crate) cache: Vec<bool>,
+    /// Mode of the balancer [default: `off` with --spread, `manual` with --placement hand, else `auto`].
     #[arg(long, value_enum)]
     balancer: Option<Balancer>,
     /// Timeout for a client's call, including retries, in seconds.
@@ -73,9 +99,25 @@ pub struct Options {
     seed: u64,
     #[command(flatten)]
     pub(crate) common: ExperimentArgs,
+    #[command(flatten)]
+    pub(crate) generated: GeneratedArgs,
 }
 
 impl Options {
+    /// Returns true if the clients of the replay have caches.
+    fn has_caches(&self) -> bool {
+        self.cache.contains(&true)
+    }
+
+    /// Describes the cluster and its ranks. The caller adds further conditions, and closes the parenthesis.
+    fn describe_cluster(&self) -> String {
+        let share = match self.cpu_percent() {
+            Some(percent) => format!("ranks with {percent} % of a CPU each"),
+            None => "ranks are threads".to_owned(),
+        };
+        format!("{}, {share}", self.common.cluster.label().trim_end_matches(')'))
+    }
+
     fn cpu_percent(&self) -> Option<u32> {
         (self.rank_cpu > 0).then_some(self.rank_cpu)
     }
@@ -139,6 +181,9 @@ pub struct Run {
 /// # Errors
 /// A run could not start.
 pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
+    if let Some(workloads) = &options.generated.workloads {
+        return generated::run(options, workloads);
+    }
     let trace = trace::load(&options.trace)?;
     let most = options.clients.iter().copied().max().unwrap_or_default();
     let mut report = Report::new("multi-mds", describe(options), most as usize);
@@ -161,7 +206,7 @@ pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
     report.set("trace", options.trace.to_string());
     report.set("rank_cpu_percent", options.cpu_percent());
     report.set("think_us", options.think_us.as_micros() as u64);
-    report.set("cache", options.cache);
+    report.set("cache", options.has_caches());
     report.set("spread", options.spread);
     report.set("rotate_seconds", options.rotation().map(|every| every.as_secs()));
     let page = drawn(&report, &runs);
@@ -170,20 +215,15 @@ pub fn run(options: &Options) -> anyhow::Result<(Report, Page)> {
 
 /// Describes everything that influences the results.
 fn describe(options: &Options) -> String {
-    let share = match options.cpu_percent() {
-        Some(percent) => format!("ranks with {percent} % of a CPU each"),
-        None => "ranks are threads".to_owned(),
-    };
     let dealt = match (options.spread, options.rotation()) {
         (false, _) => "all at one rank at first".to_owned(),
         (true, None) => "spread over the ranks at first".to_owned(),
         (true, Some(every)) => format!("spread over the ranks, with the surplus rotating every {} s", every.as_secs()),
     };
-    let label = options.common.cluster.label();
-    let label = label.trim_end_matches(')');
+    let cluster = options.describe_cluster();
     let think = options.think_us.as_micros();
-    let clients = if options.cache { "clients with caches" } else { "clients" };
-    format!("{label}, {share}; trees {dealt}; {clients} compute {think} us after each operation)")
+    let clients = if options.has_caches() { "clients with caches" } else { "clients" };
+    format!("{cluster}; trees {dealt}; {clients} compute {think} us after each operation)")
 }
 
 fn one(options: &Options, trace: &Trace, clients: usize, ranks: u32) -> anyhow::Result<(Report, Observed)> {
@@ -201,7 +241,8 @@ fn one(options: &Options, trace: &Trace, clients: usize, ranks: u32) -> anyhow::
         keep_roots: true,
         ..replay::Options::default()
     };
-    let Options { spread, cache, .. } = *options;
+    let spread = options.spread;
+    let cache = options.has_caches();
     let balancer = Some(options.balancer.unwrap_or(if spread { Balancer::Off } else { Balancer::Auto }));
     let disturbances = run::Options { spread, rotate: options.rotation(), balancer, cache, ..run::Options::default() };
     let cluster = Arc::new(Mutex::new(cluster));

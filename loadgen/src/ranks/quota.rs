@@ -18,6 +18,10 @@ use crate::leftovers::Group;
 /// subtracts the excess from the next periods.
 const PERIOD_US: u64 = 10_000;
 const LEAST_QUOTA_US: u64 = 1000;
+/// Ten times the default weight, in versions 1 and 2. A rank counts its waits for a CPU as work, so other programs on the
+/// machine must not delay it.
+const SHARES: &str = "10240";
+const WEIGHT: &str = "1000";
 /// Prefix for the names of our cgroups. The number of the process that created the cgroup follows.
 const NAME: &str = "loadgen-";
 
@@ -42,6 +46,7 @@ pub struct Quotas {
 #[derive(Debug)]
 pub(super) struct Quota {
     group: Group,
+    version: Version,
 }
 
 impl Quotas {
@@ -76,12 +81,13 @@ impl Quotas {
     pub(super) fn make(&self, name: &str, percent: u32) -> anyhow::Result<Quota> {
         let dir = self.parent.join(format!("{NAME}{}-{name}", std::process::id()));
         let group = Group::new(dir.clone()).with_context(|| format!("cannot make {}", dir.display()))?;
-        let quota = Quota { group };
+        let quota = Quota { group, version: self.version };
         let (quota_us, period_us) = limits(percent);
         match self.version {
             Version::One => {
                 quota.write("cpu.cfs_period_us", &period_us.to_string())?;
                 quota.write("cpu.cfs_quota_us", &quota_us.to_string())?;
+                quota.write("cpu.shares", SHARES)?;
                 quota.allow_burst("cpu.cfs_burst_us", quota_us);
             }
             Version::Two => {
@@ -90,6 +96,7 @@ impl Quotas {
                     write(&self.parent.join("cgroup.subtree_control"), "+cpu")?;
                 }
                 quota.write("cpu.max", &format!("{quota_us} {period_us}"))?;
+                quota.write("cpu.weight", WEIGHT)?;
                 quota.allow_burst("cpu.max.burst", quota_us);
             }
         }
@@ -125,6 +132,14 @@ impl Quota {
 
     fn write(&self, file: &str, value: &str) -> anyhow::Result<()> {
         write(&self.group.path().join(file), value)
+    }
+
+    /// Removes the limit.
+    pub(super) fn lift(&self) -> anyhow::Result<()> {
+        match self.version {
+            Version::One => self.write("cpu.cfs_quota_us", "-1"),
+            Version::Two => self.write("cpu.max", "max"),
+        }
     }
 
     /// Adds a process with all its threads.

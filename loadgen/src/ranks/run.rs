@@ -40,7 +40,8 @@ pub enum Balancer {
 }
 
 impl Balancer {
-    fn mode(self) -> u64 {
+    /// Returns the value of the setting `balancer_mode`.
+    pub(super) fn mode(self) -> u64 {
         match self {
             Self::Off => settings::BALANCER_OFF,
             Self::Manual => settings::BALANCER_MANUAL,

@@ -1,8 +1,12 @@
 //! Charts as SVG, drawn by `plotters`. Their colours can be seen on light and on dark pages.
 
+use std::path::Path;
+
 use plotters::coord::Shift;
 use plotters::prelude::*;
 
+/// The attribute that an SVG file needs, and a picture within a page does not.
+const NAMESPACE: &str = " xmlns=\"http://www.w3.org/2000/svg\"";
 const WIDE: (u32, u32) = (900, 330);
 const SMALL: (u32, u32) = (460, 280);
 /// These colours can be distinguished with colour blindness (Okabe and Ito, "Color Universal Design").
@@ -93,6 +97,8 @@ struct Content<'c> {
     marks: &'c [Mark],
     /// The heights of columns at the positions 0, 1, ...
     columns: &'c [f64],
+    /// The curves rise, so the legend is on the left.
+    is_rising: bool,
 }
 
 fn draw(canvas: &Canvas<'_>, axes: Axes<'_>, content: &Content<'_>) -> Drawn {
@@ -136,7 +142,8 @@ fn draw(canvas: &Canvas<'_>, axes: Axes<'_>, content: &Content<'_>) -> Drawn {
         line.label(&curve.name).legend(move |(x, y)| PathElement::new([(x, y), (x + 20, y)], pen));
     }
     if !content.curves.is_empty() {
-        chart.configure_series_labels().position(SeriesLabelPosition::UpperRight).label_font(font).draw()?;
+        let corner = if content.is_rising { SeriesLabelPosition::UpperLeft } else { SeriesLabelPosition::UpperRight };
+        chart.configure_series_labels().position(corner).label_font(font).draw()?;
     }
     canvas.present()
 }
@@ -144,8 +151,13 @@ fn draw(canvas: &Canvas<'_>, axes: Axes<'_>, content: &Content<'_>) -> Drawn {
 fn render(size: (u32, u32), axes: Axes<'_>, content: &Content<'_>) -> String {
     let mut svg = String::new();
     draw(&SVGBackend::with_string(&mut svg, size).into_drawing_area(), axes, content).expect("a string takes any text");
-    // A picture within a page needs no namespace, and the page shall name no address.
-    svg.replacen(" xmlns=\"http://www.w3.org/2000/svg\"", "", 1)
+    // A page shall name no address.
+    svg.replacen(NAMESPACE, "", 1)
+}
+
+/// Writes a chart as a file of its own.
+pub fn write(svg: &str, file: &Path) -> anyhow::Result<()> {
+    crate::output::write(file, &svg.replacen("<svg", &format!("<svg{NAMESPACE}"), 1))
 }
 
 /// Returns a chart of curves over time with marked moments. `unit` is the name of the values.
@@ -163,15 +175,24 @@ pub fn bars(columns: &[(String, f64)], across: &str, unit: &str, is_logarithmic:
     render(WIDE, axes, &Content { columns: &columns, ..Content::default() })
 }
 
-/// Returns a small chart of curves, with categories on the horizontal axis.
-pub fn panel(unit: &str, across: &str, categories: &[String], series: &[Series]) -> String {
+fn curves_of(series: &[Series]) -> Vec<Curve> {
     let curve = |series: &Series| Curve {
         name: series.name.clone(),
         points: series.values.iter().enumerate().filter_map(|(at, value)| Some((at as f64, (*value)?))).collect(),
     };
-    let curves: Vec<Curve> = series.iter().map(curve).collect();
+    series.iter().map(curve).collect()
+}
+
+/// Returns a small chart of curves, with categories on the horizontal axis.
+pub fn panel(unit: &str, across: &str, categories: &[String], series: &[Series]) -> String {
     let axes = Axes { across, unit, categories, is_logarithmic: false };
-    render(SMALL, axes, &Content { curves: &curves, ..Content::default() })
+    render(SMALL, axes, &Content { curves: &curves_of(series), ..Content::default() })
+}
+
+/// Returns a wide chart of curves that rise from one category to the next.
+pub fn rising(unit: &str, across: &str, categories: &[String], series: &[Series]) -> String {
+    let axes = Axes { across, unit, categories, is_logarithmic: false };
+    render(WIDE, axes, &Content { curves: &curves_of(series), is_rising: true, ..Content::default() })
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
+use loadgen::ranks::multi_mds::figures::{Figures, Placement};
 use loadgen::report::Report;
 
 pub(crate) fn loadgen(words: &str, dir: &Path) -> Output {
@@ -159,6 +160,39 @@ fn more_ranks_replay_the_same_and_fill_the_table() {
     assert!(rows[1]["migrations"].as_u64().unwrap() > 0, "three trees on two ranks take turns");
     let html = std::fs::read_to_string(dir.path().join("report.html")).unwrap();
     assert_eq!(html.matches("<svg").count(), 4, "throughput and latencies of each run");
+}
+
+/// Runs generated workloads for a moment, with two clients on ranks without a limit. Returns the rows and the chart.
+fn generate(words: &str) -> (Vec<Figures>, String) {
+    let dir = tempfile::tempdir().unwrap();
+    let all =
+        format!("experiment multi-mds --clients 2 --rank-cpu 0 --seconds 0.3 --json report --chart chart {words}");
+    let output = loadgen(&all, dir.path());
+    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{words}: {out}\n{err}");
+    let report = Report::read(&dir.path().join("report")).unwrap();
+    assert!(report.mismatches == 0 && report.bytes_verified > 0, "{out}");
+    (report.get("rows"), std::fs::read_to_string(dir.path().join("chart")).unwrap())
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
+fn generated_workloads_run_by_hand_and_with_the_balancer() {
+    let (rows, chart) = generate("--workloads deep,jobs --ranks 2,1");
+    let runs: Vec<_> = rows.iter().map(|row| (row.case.ranks, row.case.placement)).collect();
+    let [one, by_hand, balanced] = [(1, Placement::Balancer), (2, Placement::Hand), (2, Placement::Balancer)];
+    assert_eq!(runs, [one, by_hand, balanced, one, balanced]);
+    assert_eq!((rows[0].subtrees, rows[1].subtrees), (1, 3), "by hand, each client has a subtree");
+    for part in ["<svg xmlns=", "deep, 2 clients: by hand", "deep, 2 clients: balancer", "jobs, 2 clients: balancer"] {
+        assert!(chart.contains(part), "{part}: {chart}");
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/soak runs it"]
+fn each_generated_workload_gets_right_results_with_and_without_caches() {
+    let (rows, _) = generate("--workloads --ranks 2 --placement hand --cache false,true");
+    assert_eq!(rows.len(), 2 * 11 + 1, "jobs have no caches");
 }
 
 #[test]
