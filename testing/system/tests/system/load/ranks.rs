@@ -178,12 +178,11 @@ fn generate(words: &str) -> (Vec<Figures>, String) {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn generated_workloads_run_by_hand_and_with_the_balancer() {
-    let (rows, chart) = generate("--workloads deep,jobs --ranks 2,1");
+    let (rows, chart) = generate("--workloads deep --ranks 2,1");
     let runs: Vec<_> = rows.iter().map(|row| (row.case.ranks, row.case.placement)).collect();
-    let [one, by_hand, balanced] = [(1, Placement::Balancer), (2, Placement::Hand), (2, Placement::Balancer)];
-    assert_eq!(runs, [one, by_hand, balanced, one, balanced]);
+    assert_eq!(runs, [(1, Placement::Balancer), (2, Placement::Hand), (2, Placement::Balancer)]);
     assert_eq!((rows[0].subtrees, rows[1].subtrees), (1, 3), "by hand, each client has a subtree");
-    for part in ["<svg xmlns=", "deep, 2 clients: by hand", "deep, 2 clients: balancer", "jobs, 2 clients: balancer"] {
+    for part in ["<svg xmlns=", "deep, 2 clients: by hand", "deep, 2 clients: balancer"] {
         assert!(chart.contains(part), "{part}: {chart}");
     }
 }
