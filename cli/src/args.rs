@@ -32,7 +32,7 @@ use pando_grammar::duration::{self, DAY, MILLISECOND, SECOND};
 pub use activity::{SlowArgs, TopArgs};
 pub use bench::BenchArgs;
 pub use csi::CsiCommand;
-pub use daemon::{CacheArgs, MonCommand, OsdArgs, OsdCommand, PgCommand, RankArgs, RankCommand, SessionCommand};
+pub use daemon::{CacheArgs, MonCommand, OsdArgs, OsdCommand, PgCommand, RankArgs, RankCommand, Ranks, SessionCommand};
 pub use expiry::{Consent, ExpiryCommand, ExpiryLimits};
 pub use files::{
     CatArgs, ChmodArgs, ChownArgs, CpArgs, DuArgs, GetArgs, LnArgs, LsArgs, MkdirArgs, MvArgs, PutArgs, RmArgs,
@@ -297,6 +297,6 @@ pub enum DaemonCommand {
     Mon(Box<pando_mon::program::Flags>),
     /// Run an OSD (storage server) for one disk. Same as `pando-osd`.
     Osd(Box<pando_osd::program::Flags>),
-    /// Run a rank (metadata server), which serves names and small files. Same as `pando-mds`.
+    /// Run ranks (metadata servers), which serve names and small files. Same as `pando-mds`.
     Mds(Box<pando_mds::program::Flags>),
 }

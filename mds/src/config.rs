@@ -21,8 +21,10 @@ pub struct Config {
     pub advertise: String,
     /// The port for metrics.
     pub http: Option<HttpOptions>,
-    /// Number of the rank that this process serves.
+    /// Number of the rank.
     pub rank: u32,
+    /// The host that has reserved the number; empty if an administrator has chosen it.
+    pub host: String,
     /// Id of the cluster, in 32 hexadecimal digits. Mons of another cluster are refused. Empty for the cluster of the
     /// mons.
     pub cluster_id: String,
@@ -42,6 +44,7 @@ impl Default for Config {
             advertise: String::new(),
             http: None,
             rank: 0,
+            host: String::new(),
             cluster_id: String::new(),
             cache_bytes: DEFAULT_CACHE_BYTES,
             root_owner: (0, 0),

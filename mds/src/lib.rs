@@ -2,7 +2,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`rank`] | starts and stops everything; no other module uses it |
+//! | [`rank`] | starts and stops everything; only `host` and `program` use it |
+//! | [`host`] | several ranks in one process: their numbers, ports, memory and threads |
 //! | `services` | the stream of a session, unary methods, methods for administrators and other ranks |
 //! | `supervisor` | one task per subtree, which opens, splits, merges and moves it (R11, R12); hints of the balancer |
 //! | `registry`, `pending_requests` | the actors that run, and requests that wait for one |
@@ -37,10 +38,12 @@ pub mod backends;
 mod background;
 mod command;
 pub mod config;
+mod dealt_files;
 mod dedup;
 mod deps;
 mod excerpts;
 mod full_pgs;
+pub mod host;
 mod imported_caches;
 mod lease_time;
 pub mod load;

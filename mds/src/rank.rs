@@ -12,7 +12,7 @@ use pando_mds_core::api::CacheUsage;
 use pando_metadata_pool::{MetadataPool, RankProcess};
 use pando_mon_client::{Daemon, MonClient, RankReport};
 use pando_osd_client::{ObjectClient, RecordClient};
-use pando_proto::mon::{ActivityReport, HeartbeatResponse, RegisterRankRequest, SplitRequest};
+use pando_proto::mon::{ActivityReport, Deal, HeartbeatResponse, RegisterRankRequest};
 use pando_proto::{ClientId, Error, Rank, Reason};
 use pando_rpc::{Clock, Env, HttpPort, Lease, Listener};
 use parking_lot::Mutex;
@@ -115,7 +115,8 @@ async fn start_rank(config: Config, env: Env, wrap: WrapBackends) -> Result<Hand
     let http = HttpPort::bind(config.http.as_ref(), env.net.credential_path(), Some(&address)).await?;
     let http_address = http.as_ref().map_or("", HttpPort::address).to_owned();
     let (cluster_id, boot_id) = (config.cluster()?, config.boot_id().into());
-    let request = RegisterRankRequest { cluster_id, rank: rank.0, boot_id, address, version: None };
+    let host = config.host.clone();
+    let request = RegisterRankRequest { cluster_id, rank: rank.0, boot_id, address, version: None, host };
     // A rank that cannot use the database must not get subtrees.
     let map = mons.get_map(pando_proto::Epoch(0)).await?;
     if request.cluster_id.is_empty() || request.cluster_id == map.cluster_id[..] {
@@ -217,13 +218,13 @@ fn reporter(
 /// Returns the function that takes the requests of the balancer from the answer to each heartbeat.
 fn hint_receiver(
     loads: Arc<Loads>,
-    changes: mpsc::UnboundedSender<(Vec<SplitRequest>, Vec<u64>)>,
+    changes: mpsc::UnboundedSender<(Vec<Deal>, Vec<u64>)>,
 ) -> impl Fn(HeartbeatResponse) {
     move |answer| {
         loads.wants_short_logs.store(answer.wants_short_logs, Ordering::Relaxed);
-        if !(answer.splits.is_empty() && answer.merges.is_empty()) {
+        if !(answer.deals.is_empty() && answer.merges.is_empty()) {
             // The receiver is dropped only when the rank ends.
-            let _ = changes.send((answer.splits, answer.merges));
+            let _ = changes.send((answer.deals, answer.merges));
         }
     }
 }
@@ -262,6 +263,7 @@ async fn serve_with_registry(
         shutdown: env.shutdown.clone(),
         cache_bytes: deps.cache_bytes,
         imports: Imports::default(),
+        dealt_files: crate::dealt_files::DealtFiles::default(),
         failure: Arc::default(),
         pending: PendingRequests::default(),
         routed_reads: Default::default(),

@@ -176,8 +176,8 @@ impl Progress {
         let (first, last) = self.awaited_ranks.entry(rank).or_insert((now, now));
         *last = now;
         let own_wait = longest.min(now.saturating_sub(*first) + MIN_REPORTED_WAIT);
-        let can_take_over = |other: &Rank| *other != rank && !self.is_suspended(Daemon::Rank(*other), now);
-        let has_successor = map.ranks.iter().any(|(other, info)| info.up && can_take_over(other));
+        // Clients that cannot reach this rank cannot reach the others of its process either.
+        let has_successor = map.standbys_of(rank).any(|other| !self.is_suspended(Daemon::Rank(other), now));
         // A rank that waits for others may have stopped reading from its clients.
         let is_blocked = self.waits().any(|wait| wait.reporter == Reporter::Rank(rank));
         has_successor && !is_blocked && own_wait.min(client_silence) >= STALL_TIMEOUT

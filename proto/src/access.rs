@@ -26,7 +26,7 @@ pub enum Role {
     Mon,
     /// An OSD, named `osd.NAME`.
     Osd,
-    /// A rank, named `mds.N`.
+    /// A rank, named `mds.N`, or all ranks of a host, named `mds.HOST`.
     Mds,
     /// An administrator, named `admin.NAME`.
     Admin,
@@ -51,11 +51,12 @@ impl Role {
             None if is_word(name) => Ok(None),
             Some(("mon", number)) if is_number(number) => Ok(Some(Self::Mon)),
             Some(("mds", number)) if is_number(number) => Ok(Some(Self::Mds)),
+            Some(("mds", host)) if is_word(host) && !is_numeric(host) => Ok(Some(Self::Mds)),
             Some(("osd", word)) if is_word(word) => Ok(Some(Self::Osd)),
             Some(("admin", word)) if is_word(word) => Ok(Some(Self::Admin)),
             _ => Err(format!(
-                "{:?} is no name of an identity: use mon.NUMBER, mds.NUMBER, osd.NAME, admin.NAME, or for a user up to \
-                 {MAX_NAME_BYTES} letters, digits, `-` and `_`",
+                "{:?} is no name of an identity: use mon.NUMBER, mds.HOST, mds.NUMBER, osd.NAME, admin.NAME, or for a \
+                 user up to {MAX_NAME_BYTES} letters, digits, `-` and `_`",
                 name.chars().take(2 * MAX_NAME_BYTES).collect::<String>()
             )),
         }
@@ -70,6 +71,29 @@ impl Role {
     pub fn is_daemon(self) -> bool {
         matches!(self, Self::Mon | Self::Osd | Self::Mds)
     }
+}
+
+fn is_numeric(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// Returns `mds.HOST`, the identity of all ranks of a host.
+///
+/// Errors: the host cannot be part of an identity.
+pub fn identity_of_host(host: &str) -> Result<String, String> {
+    let name = format!("mds.{host}");
+    if host_in_identity(&name).is_none() {
+        return Err(format!(
+            "{:?} is no name for a host of ranks: use up to 60 letters, digits, `-`, `_` and `.`, but not only digits",
+            host.chars().take(2 * MAX_NAME_BYTES).collect::<String>()
+        ));
+    }
+    Ok(name)
+}
+
+/// Returns the host in the identity `mds.HOST`, or `None` for any other name.
+pub fn host_in_identity(name: &str) -> Option<&str> {
+    name.strip_prefix("mds.").filter(|host| !is_numeric(host) && Role::in_name(name).is_ok())
 }
 
 /// Returns a serial number in the form that identities and lists have. The text may have capitals, colons and leading
@@ -249,6 +273,15 @@ mod tests {
         assert_eq!(valid, [Some(Role::Mon), Some(Role::Mds), Some(Role::Osd), Some(Role::Admin), None, None].map(Ok));
         for name in ["", "mon.01", "mds.+1", "osd.", "Admin.x", "a.b", "../x", "-x", "a\nb", "é", &"x".repeat(65)] {
             assert!(Role::in_name(name).is_err(), "{name:?}");
+        }
+    }
+
+    #[test]
+    fn the_name_of_a_host_is_never_the_number_of_a_rank() {
+        assert_eq!(identity_of_host("3f.example").as_deref(), Ok("mds.3f.example"));
+        assert_eq!(["mds.a", "mds.7", "osd.a"].map(host_in_identity), [Some("a"), None, None]);
+        for host in ["", "7", "07", "a/b", "(none)", &"x".repeat(61)] {
+            assert!(identity_of_host(host).is_err(), "{host:?}");
         }
     }
 

@@ -46,8 +46,10 @@ const RULES: &[Rule] = &[
         &[Mds],
         &[
             "RegisterRank",
+            "ReserveRanks",
             "AllocateInos",
             "SplitSubtree",
+            "DealSubtree",
             "MergeSubtree",
             "RenewSubtree",
             "CommitMove",

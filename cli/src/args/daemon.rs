@@ -1,6 +1,7 @@
 //! Arguments of the commands on mons, OSDs, placement groups, metadata servers and sessions.
 
 use clap::Subcommand;
+use pando_proto::access::{Role, identity_of_host};
 use pando_proto::{PgId, PoolId};
 
 #[derive(Subcommand, Clone, Debug)]
@@ -113,11 +114,25 @@ pub enum RankCommand {
     /// List ranks.
     Ls,
     /// Remove a rank from the cluster map. It must not own any subtrees.
-    Rm(RankArgs),
+    Rm(RanksArgs),
     /// Move a rank's subtrees to other ranks, and give it no new ones.
-    Drain(RankArgs),
+    Drain(RanksArgs),
     /// Stop draining a rank, so that it receives subtrees again.
-    Undrain(RankArgs),
+    Undrain(RanksArgs),
+}
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct RanksArgs {
+    /// Rank number, such as `5` or `mds.5`, or a host that `pando rank ls` shows, for all its ranks.
+    #[arg(value_parser = parse_ranks, value_name = "RANK")]
+    pub rank: Ranks,
+}
+
+/// The ranks that a command concerns.
+#[derive(Clone, Debug)]
+pub enum Ranks {
+    One(u32),
+    OfHost(String),
 }
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -160,6 +175,15 @@ fn parse_pg(text: &str) -> Result<PgId, String> {
 
 fn parse_rank(text: &str) -> Result<u32, String> {
     text.strip_prefix("mds.").unwrap_or(text).parse().map_err(|_| "a rank is named as `5` or `mds.5`".to_owned())
+}
+
+fn parse_ranks(text: &str) -> Result<Ranks, String> {
+    let name = text.strip_prefix("mds.").unwrap_or(text);
+    let is_other_daemon = matches!(Role::in_name(name), Ok(Some(_)));
+    if identity_of_host(name).is_ok() && !is_other_daemon {
+        return Ok(Ranks::OfHost(name.to_owned()));
+    }
+    parse_rank(text).map(Ranks::One)
 }
 
 fn parse_session(text: &str) -> Result<u64, String> {

@@ -26,7 +26,7 @@ pub struct AuthorityArgs {
 pub enum SecureCommand {
     /// Create a cluster's certificate authority and first credentials.
     Init {
-        /// Credential names: mon.ID, mds.RANK, osd.NAME or admin.NAME.
+        /// Credential names: mon.ID, mds.HOST, mds.RANK, osd.NAME or admin.NAME.
         #[arg(value_name = "NAME")]
         #[arg(default_values = ["admin.root", "mon.1", "mon.2", "mon.3", "mds.0", "mds.1", "mds.2", "osd.1", "osd.2", "osd.3"])]
         names: Vec<String>,
@@ -35,7 +35,7 @@ pub enum SecureCommand {
     },
     /// Issue or renew credentials. Earlier ones stay valid until they expire or are revoked.
     Issue {
-        /// Credential names: mon.ID, mds.RANK, osd.NAME, admin.NAME, or a user name.
+        /// Credential names: mon.ID, mds.HOST, mds.RANK, osd.NAME, admin.NAME, or a user name.
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
         #[command(flatten)]

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use clap::{Parser, ValueEnum};
 use pando_grammar::http::{CONSOLE_PORT, HttpFlags, HttpOptions};
 use pando_grammar::{network, path, size};
-use pando_local_cluster::{MAX_MDS, MIN_MDS_CACHE_BYTES};
+use pando_local_cluster::MIN_MDS_CACHE_BYTES;
+use pando_mds::host::RankCount;
 
 use super::s3;
 use super::size::parse_inline_limit;
@@ -35,10 +36,11 @@ pub struct UpArgs {
     /// Number of OSDs (storage servers).
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub osds: u32,
-    /// Number of ranks (metadata servers); 3 with --demo.
-    #[arg(long, default_value_t = 1, default_value_if("demo", "true", "3"))]
-    #[arg( value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_MDS)))]
-    pub mds: u32,
+    /// Number of ranks (metadata servers); 3 with --demo. `auto` is half of the cores, at most 16, or 4 with
+    /// PostgreSQL.
+    #[arg(long, visible_alias = "ranks", value_name = "auto|N")]
+    #[arg(default_value = "auto", default_value_if("demo", "true", "3"))]
+    pub mds: RankCount,
     /// Number of replicas on the OSDs' disks, 1 to 3 [default: one per OSD, at most 3].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3))]
     pub replicas: Option<u32>,

@@ -1,5 +1,6 @@
-//! `pando rank ls`. JSON: `rank`, `state` (`up`, `down`), `draining`, `address`, `incarnation`, `subtrees` (number of
-//! owned subtrees), `ops_per_s`, `busy_permille`, `load_age_ms` (null without a report).
+//! `pando rank ls`. JSON: `rank`, `state` (`up`, `down`), `draining`, `address`, `host` (null without
+//! `--ranks`), `incarnation`, `subtrees` (number of owned subtrees), `ops_per_s`, `busy_permille`,
+//! `load_age_ms` (null without a report).
 //!
 //! `pando rank rm|drain|undrain`. JSON: `rank`, `map_epoch`.
 
@@ -9,19 +10,40 @@ use pando_proto::mon::{self, RankState};
 use pando_proto::{Epoch, Error, Rank, Reason};
 use serde_json::{Value, json};
 
-use crate::args::{RankArgs, RankCommand};
+use crate::args::{RankCommand, Ranks};
 use crate::failure::Result;
 use crate::output::{self, or_dash};
 use crate::session::Session;
 
 pub async fn run(session: &Session, command: RankCommand) -> Result<()> {
-    let (rank, epoch) = match command {
+    let (named, draining) = match command {
         RankCommand::Ls => return ls(session).await,
-        RankCommand::Rm(RankArgs { rank }) => (rank, remove(session, Rank(rank)).await?),
-        RankCommand::Drain(RankArgs { rank }) => (rank, drain(session, rank, true).await?),
-        RankCommand::Undrain(RankArgs { rank }) => (rank, drain(session, rank, false).await?),
+        RankCommand::Rm(args) => (args.rank, None),
+        RankCommand::Drain(args) => (args.rank, Some(true)),
+        RankCommand::Undrain(args) => (args.rank, Some(false)),
     };
-    session.confirm(json!({"rank": rank, "map_epoch": epoch.0}))
+    for rank in numbers(session, named).await? {
+        let epoch = match draining {
+            Some(draining) => drain(session, rank, draining).await?,
+            None => remove(session, Rank(rank)).await?,
+        };
+        session.confirm(json!({"rank": rank, "map_epoch": epoch.0}))?;
+    }
+    Ok(())
+}
+
+async fn numbers(session: &Session, named: Ranks) -> Result<Vec<u32>> {
+    let host = match named {
+        Ranks::One(rank) => return Ok(vec![rank]),
+        Ranks::OfHost(host) => host,
+    };
+    let all = session.admin()?.list_ranks().await?;
+    let numbers: Vec<u32> = all.iter().filter(|rank| rank.host == host).map(|rank| rank.rank).collect();
+    if numbers.is_empty() {
+        let message = format!("no rank belongs to a host {host}: `pando rank ls` lists the ranks and their hosts");
+        return Err(Error::new(Reason::UnknownId, message).into());
+    }
+    Ok(numbers)
 }
 
 /// The call succeeds for ranks that do not exist. Here that is an error, because the user has probably mistyped.
@@ -74,6 +96,7 @@ async fn ls(session: &Session) -> Result<()> {
         *owned.entry(subtree.owner).or_default() += 1;
     }
     let loads = session.admin()?.list_loads().await?;
+    let has_hosts = ranks.iter().any(|rank| !rank.host.is_empty());
     let mut rows = Vec::new();
     for rank in ranks {
         let subtrees = owned.get(&rank.rank).copied().unwrap_or_default();
@@ -81,15 +104,26 @@ async fn ls(session: &Session) -> Result<()> {
         if session.json {
             output::line(fields(&rank, subtrees, told).to_string())?;
         } else {
-            rows.push(row(rank, subtrees, told));
+            let mut row = row(&rank, subtrees, told);
+            if has_hosts {
+                row.push(or_dash(host(&rank)));
+            }
+            rows.push(row);
         }
     }
-    let head = ["RANK", "STATE", "SUBTREES", "OPS/S", "BUSY", "INCARNATION", "ADDRESS"];
+    let mut head = vec!["RANK", "STATE", "SUBTREES", "OPS/S", "BUSY", "INCARNATION", "ADDRESS"];
+    if has_hosts {
+        head.push("HOST");
+    }
     if session.json { Ok(()) } else { output::table(&head, &rows) }
 }
 
 pub fn state(rank: &mon::Rank) -> &'static str {
     if rank.state() == RankState::Up { "up" } else { "down" }
+}
+
+fn host(rank: &mon::Rank) -> Option<String> {
+    (!rank.host.is_empty()).then(|| rank.host.clone())
 }
 
 fn fields(rank: &mon::Rank, subtrees: u64, told: Option<&mon::RankLoadOf>) -> Value {
@@ -99,6 +133,7 @@ fn fields(rank: &mon::Rank, subtrees: u64, told: Option<&mon::RankLoadOf>) -> Va
         "state": state(rank),
         "draining": rank.draining,
         "address": rank.address,
+        "host": host(rank),
         "incarnation": rank.incarnation,
         "subtrees": subtrees,
         "ops_per_s": load.map(|load| load.ops_per_s),
@@ -107,16 +142,16 @@ fn fields(rank: &mon::Rank, subtrees: u64, told: Option<&mon::RankLoadOf>) -> Va
     })
 }
 
-fn row(rank: mon::Rank, subtrees: u64, told: Option<&mon::RankLoadOf>) -> Vec<String> {
+fn row(rank: &mon::Rank, subtrees: u64, told: Option<&mon::RankLoadOf>) -> Vec<String> {
     let load = told.and_then(|of| of.load.as_ref());
     let draining = if rank.draining { ", draining" } else { "" };
     vec![
         Rank(rank.rank).to_string(),
-        format!("{}{draining}", state(&rank)),
+        format!("{}{draining}", state(rank)),
         subtrees.to_string(),
         or_dash(load.map(|load| format!("{:.0}", load.ops_per_s))),
         or_dash(load.map(|load| output::share_text(load.busy_permille))),
         rank.incarnation.to_string(),
-        rank.address,
+        rank.address.clone(),
     ]
 }

@@ -4,6 +4,7 @@
 //! secured).
 
 mod demo;
+mod ranks;
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
@@ -44,7 +45,7 @@ pub async fn run(args: UpArgs, json: bool) -> Result<()> {
     access.is_secured = args.secure;
     access.is_network_trusted = args.trusted_network;
     access.console = args.console().map_err(Failure::Usage)?;
-    let starting = LocalCluster::start_with(options, access);
+    let starting = start(&args, options, access);
     let cluster = tokio::select! {
         started = starting => started.map_err(|error| cannot_start(&error))?,
         _ = interrupts.next() => return Ok(()),
@@ -100,6 +101,15 @@ pub async fn run(args: UpArgs, json: bool) -> Result<()> {
     outcome
 }
 
+async fn start(args: &UpArgs, options: Options, access: Access) -> pando_proto::Result<LocalCluster> {
+    let mut cluster = LocalCluster::start_with(options, access).await?;
+    if let Err(error) = ranks::start_others(&mut cluster, args).await {
+        cluster.shutdown().await;
+        return Err(error);
+    }
+    Ok(cluster)
+}
+
 /// Options that contradict the data directory are wrong usage too.
 fn cannot_start(error: &Error) -> Failure {
     let text = format!("cannot start: {}", error.message);
@@ -121,7 +131,8 @@ fn options(args: &UpArgs) -> Result<Options> {
         data: args.data(),
         mons: args.mons_count,
         osds: args.osds,
-        mds: args.mds,
+        // The number of the others may depend on the map.
+        mds: 1,
         replicas: args.replicas(),
         engine: match args.engine {
             Engine::Fjall => EngineKind::Fjall,

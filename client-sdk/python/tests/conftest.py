@@ -96,6 +96,8 @@ def _in_group(command, **options):
 @contextmanager
 def start_cluster(data, *flags):
     command = [PANDO, "up", "--json", "--mon-port", "0", "--osds", "1", "--data", str(data), *flags]
+    # The default depends on the machine.
+    command += [] if "--mds" in flags else ["--mds", "1"]
     with running(command) as process:
         mons = ",".join(json.loads(read_line(process))["mons"])
         yield Cluster(process, mons, data / "credentials/admin.root.pem" if "--secure" in flags else None)

@@ -193,7 +193,21 @@ impl MonClient {
     pub async fn register_rank(&self, mut request: RegisterRankRequest) -> Result<RegisterRankResponse> {
         self.note_daemon();
         request.version = Some(crate::version());
-        let call = attempt!(register_rank, request);
+        let rank = Rank(request.rank).to_string();
+        self.call_after_lease(&rank, "--rank", attempt!(register_rank, request)).await
+    }
+
+    /// Returns the numbers for the ranks of a host. Waits until no other process of the host can hold a lease.
+    pub async fn reserve_ranks(&self, request: mon::ReserveRanksRequest) -> Result<Vec<u32>> {
+        Ok(self.call_after_lease(&request.host, "--host", attempt!(reserve_ranks, request)).await?.ranks)
+    }
+
+    /// Repeats a call while the mons refuse it because another process may be serving as `name`, which `flag` sets.
+    async fn call_after_lease<T: Send + 'static, F, Fut>(&self, name: &str, flag: &str, call: F) -> Result<T>
+    where
+        F: Fn(MonChannel) -> Fut + Copy + Send,
+        Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>> + Send,
+    {
         let began = Instant::now();
         let deadline = began + REGISTER_RANK_TIMEOUT;
         loop {
@@ -208,9 +222,8 @@ impl MonClient {
                         return Err(error);
                     };
                     tracing::warn!(
-                        rank = request.rank, %error,
-                        "waiting; if another process is to continue as this rank, stop this one or give it another \
-                         --rank"
+                        %error,
+                        "waiting; if another process is to continue as {name}, stop this one or give it another {flag}"
                     );
                     tokio::time::sleep(pause).await;
                 }

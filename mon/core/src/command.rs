@@ -35,7 +35,7 @@ pub use inos::AllocateInos;
 pub use mon::{BeginEra, MonDirectory, NoteTime, SetMon};
 pub use osd::{DaemonState, RegisterOsd, RemoveDaemon};
 pub use pg::{AddDataPool, GrowMetadataPool, ReplaceMember, StartScrub};
-pub use rank::{Assignment, RankDown, RegisterRank};
+pub use rank::{Assignment, RankDown, RegisterRank, ReserveRanks};
 pub use result::{CommandResult, CommandValue};
 pub use setting::ForgetLongerLease;
 pub use subtree::{SplitSubtree, StartMove};
@@ -254,13 +254,20 @@ pub enum Command {
     /// Stores or removes the rule by which the files of a subtree expire (R164).
     #[prost(message, tag = "63")]
     StoreExpiry(pando_proto::mon::StoreExpiryRequest),
+    /// Splits several directories off one subtree, each with its first owner (R11).
+    #[prost(message, tag = "64")]
+    DealSubtree(pando_proto::mon::DealSubtreeRequest),
+    /// Gives a host so many ranks, which are down until they register. It keeps its lowest numbers (R13).
+    /// If its surplus ranks own subtrees, the command only takes those away, and has to be repeated.
+    #[prost(message, tag = "65")]
+    ReserveRanks(ReserveRanks),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(
         oneof = "Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 65"
     )]
     command: Option<Command>,
 }
@@ -270,6 +277,8 @@ impl Command {
     pub fn required_feature(&self) -> Option<Feature> {
         match self {
             Self::BeginEra(_) => Some(Feature::History),
+            Self::ReserveRanks(_) => Some(Feature::HostRanks),
+            Self::DealSubtree(_) => Some(Feature::Deals),
             Self::NoteTime(_) => Some(Feature::NotedTimes),
             Self::StoreExpiry(_) => Some(Feature::Expiry),
             Self::FenceSession(_) => Some(Feature::SessionFence),

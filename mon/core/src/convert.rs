@@ -368,6 +368,7 @@ impl RankInfo {
             incarnation: self.incarnation,
             boot_id: self.boot_id.clone().into(),
             draining: self.draining,
+            host: self.host.clone(),
         }
     }
 
@@ -382,6 +383,7 @@ impl RankInfo {
             incarnation: proto.incarnation,
             boot_id: proto.boot_id.to_vec(),
             draining: proto.draining,
+            host: proto.host.clone(),
         })
     }
 }

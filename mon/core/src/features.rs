@@ -96,6 +96,10 @@ pub enum Feature {
     JointRenewals,
     /// Any rank answers the reads that follow a route into a snapshot (R107).
     SnapshotRoutes,
+    /// One command splits several directories off, and gives them to other ranks (R11).
+    Deals,
+    /// A host reserves numbers for the ranks of one process, and has one credential for them (R13, R73).
+    HostRanks,
 }
 
 impl Feature {
@@ -143,6 +147,8 @@ impl Feature {
             | Self::FileLeases
             | Self::JointRenewals
             | Self::SnapshotRoutes
+            | Self::Deals
+            | Self::HostRanks
             | Self::LastingTrashes => 5,
         }
     }

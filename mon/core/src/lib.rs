@@ -51,6 +51,7 @@ pub mod mirrors;
 mod pgs;
 pub mod placement;
 mod quotas;
+mod rank_hosts;
 pub mod reachability;
 mod recovery;
 mod reduced;
@@ -77,8 +78,8 @@ pub use command::{
     DrainRank, EndSession, EndSessions, FenceSession, FinishTransactions, ForgetLongerLease, InheritedLimit,
     MergeSubtree, MonDirectory, NoteTime, OverridePg, Participant, PinSubtree, PoolSpec, RaiseFeatureLevel,
     RaiseRoutes, RankDown, RegisterClient, RegisterOsd, RegisterRank, RemoveDaemon, RenewSubtree, Reparent,
-    ReplaceMember, RequireCredentials, Revoke, SetInheritedLimits, SetMon, SetOsds, SetSetting, SplitSubtree,
-    SpreadSubtree, StartMove, StartScrub, TransactionName,
+    ReplaceMember, RequireCredentials, ReserveRanks, Revoke, SetInheritedLimits, SetMon, SetOsds, SetSetting,
+    SplitSubtree, SpreadSubtree, StartMove, StartScrub, TransactionName,
 };
 pub use convert::MapError;
 pub use data_pools::{MAX_PGS, data_pg_count};

@@ -286,6 +286,9 @@ pub struct RankInfo {
     pub boot_id: Vec<u8>,
     /// An administrator drains the rank: it gets no more subtrees, and its subtrees move to other ranks.
     pub draining: bool,
+    /// The host that has reserved the number, and runs all its ranks in one process. Empty if an administrator has
+    /// chosen the number.
+    pub host: String,
 }
 
 /// A directory and everything below it, down to the roots of other subtrees. One rank owns it.

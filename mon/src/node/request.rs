@@ -53,6 +53,13 @@ impl Node {
             let error = Error::new(Reason::Unavailable, format!("another change of {daemon} is under way"));
             return Err(error.retry_after(RETRY_HINT));
         }
+        if let Command::ReserveRanks(reserve) = command
+            && let Some((rank, info)) = self.map.ranks_of_host(&reserve.host).find(|(_, info)| info.up)
+        {
+            let message = format!("another process (at {}) may still run the ranks of {}", info.address, info.host);
+            let remaining = leader.leases.remaining(Daemon::Rank(rank), self.clock.boottime(), &self.map);
+            return Err(Error::new(Reason::Unavailable, message).retry_after(remaining.unwrap_or(RETRY_HINT)));
+        }
         let Command::RegisterRank(register) = command else { return Ok(leader) };
         let rank = Rank(register.rank);
         let others = self.map.ranks.get(&rank).filter(|info| info.up && info.boot_id != register.boot_id);

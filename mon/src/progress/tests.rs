@@ -92,6 +92,8 @@ fn r59_a_rank_loses_its_lease_only_if_clients_wait_and_none_reaches_it() {
     assert_eq!(refusal(&map, 0, 1), None, "other clients reach the rank");
     assert_eq!(refusal(&map, 1, 50), None, "the client waits for another rank");
     assert_eq!(refusal(&map, 0, 50), Some(108));
+    map.ranks.extend((0..2).map(|id| (Rank(id), RankInfo { up: true, host: "a".into(), ..RankInfo::default() })));
+    assert_eq!(refusal(&map, 0, 50), None, "a rank of the same process is no standby");
     map.ranks.remove(&Rank(1));
     assert_eq!(refusal(&map, 0, 50), None, "the last rank stays");
 }

@@ -12,6 +12,7 @@ mod kinds;
 mod mirrors;
 mod osd_warnings;
 mod pg;
+mod ranks;
 mod schedules;
 mod session;
 mod space;

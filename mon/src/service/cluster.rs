@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use pando_cluster_map::{
     AllocateInos, ClusterMap, Command, CommandResult, CommandValue, ConfirmMember, DaemonState, EndSession,
-    EndSessions, MapVersion, OLDEST_LEVEL, RankDown, RegisterClient, RegisterOsd, RegisterRank,
+    EndSessions, MapVersion, OLDEST_LEVEL, RankDown, RegisterClient, RegisterOsd, RegisterRank, ReserveRanks,
 };
 use pando_mon_client::Daemon;
 use pando_proto::access::Principal;
@@ -35,6 +35,10 @@ fn missing_daemon() -> Error {
 impl Cluster {
     async fn propose(&self, command: Command) -> Result<CommandResult, Status> {
         self.0.propose(command).await.map_err(|error| self.0.to_status(error))
+    }
+
+    async fn check_daemon<T: Sync>(&self, request: &Request<T>, daemon: Daemon) -> Result<(), Status> {
+        callers::check_daemon(&self.0, request, daemon).await.map_err(|error| self.0.to_status(error))
     }
 
     /// Lets the caller wait while older programs may be at work. The own map may be behind, so it can only admit a caller.
@@ -67,6 +71,12 @@ impl Cluster {
         let result = self.propose(command).await?;
         Ok((result.value, self.0.map_at(result.epoch).await?))
     }
+}
+
+/// Returns the answer to a split or deal.
+fn first_subtree(result: pando_cluster_map::CommandResult) -> Answer<mon::SplitSubtreeResponse> {
+    let CommandValue::Subtree(id) = result.value else { return Err(unexpected().into()) };
+    Ok(Response::new(mon::SplitSubtreeResponse { subtree: id.0, map_epoch: result.epoch.0 }))
 }
 
 #[tonic::async_trait]
@@ -105,9 +115,12 @@ impl ClusterService for Cluster {
     }
 
     async fn register_rank(&self, request: Request<mon::RegisterRankRequest>) -> Answer<mon::RegisterRankResponse> {
-        Principal::check_sender(&request, Rank(request.get_ref().rank))?;
+        let rank = Rank(request.get_ref().rank);
+        self.0.check_cluster(&request.get_ref().cluster_id)?;
+        let reservation = callers::check_reservation(&self.0, rank, &request.get_ref().host).await;
+        reservation.map_err(|error| self.0.to_status(error))?;
+        self.check_daemon(&request, Daemon::Rank(rank)).await?;
         let request = request.into_inner();
-        self.0.check_cluster(&request.cluster_id)?;
         check_level(self.0.map.borrow().feature_level, "pando-mds", request.version.unwrap_or_default().feature_level)?;
         self.check_updated().await?;
         let command = Command::RegisterRank(RegisterRank {
@@ -125,6 +138,20 @@ impl ClusterService for Cluster {
         }))
     }
 
+    async fn reserve_ranks(&self, request: Request<mon::ReserveRanksRequest>) -> Answer<mon::ReserveRanksResponse> {
+        callers::check_host(&request, &request.get_ref().host)?;
+        let mon::ReserveRanksRequest { cluster_id, host, count } = request.into_inner();
+        self.0.check_cluster(&cluster_id)?;
+        let command = Command::ReserveRanks(ReserveRanks { host: host.clone(), count });
+        let (_, mut map) = self.propose_for_map(command.clone()).await?;
+        if map.ranks_of_host(&host).count() > count as usize {
+            // The surplus ranks have lost their subtrees, and can be removed now.
+            (_, map) = self.propose_for_map(command).await?;
+        }
+        let ranks = map.ranks_of_host(&host).map(|(rank, _)| rank.0).collect();
+        Ok(Response::new(mon::ReserveRanksResponse { ranks }))
+    }
+
     async fn register_client(
         &self,
         request: Request<mon::RegisterClientRequest>,
@@ -132,7 +159,7 @@ impl ClusterService for Cluster {
         // If a proxy connects the client, this is the address of the proxy.
         let address = Peer::of(&request).address().map(|address| address.to_string()).unwrap_or_default();
         if let Some(process) = request.get_ref().of_rank {
-            Principal::check_sender(&request, Rank(process.rank))?;
+            self.check_daemon(&request, Daemon::Rank(Rank(process.rank))).await?;
         }
         let credential = Peer::of(&request).identity().cloned().unwrap_or_default();
         let identity = Principal::of(&request).map_or("", Principal::session_identity).to_owned();
@@ -195,7 +222,7 @@ impl ClusterService for Cluster {
             heartbeat_request::Daemon::OsdId(id) => Daemon::Osd(OsdId(id)),
             heartbeat_request::Daemon::Rank(rank) => Daemon::Rank(Rank(rank)),
         };
-        callers::check_daemon(&request, daemon)?;
+        self.check_daemon(&request, daemon).await?;
         let request = request.into_inner();
         let version = request.version.unwrap_or_default();
         let heartbeat = Box::new(ReceivedHeartbeat {
@@ -247,7 +274,7 @@ impl ClusterService for Cluster {
         };
         let daemon = crate::leases::ends_lease_of(&command);
         if let Some(daemon) = daemon {
-            callers::check_daemon(&request, daemon)?;
+            self.check_daemon(&request, daemon).await?;
         }
         let request = request.into_inner();
         let map_epoch = match self.0.propose(command).await {
@@ -300,7 +327,7 @@ impl ClusterService for Cluster {
     }
 
     async fn allocate_inos(&self, request: Request<mon::AllocateInosRequest>) -> Answer<mon::AllocateInosResponse> {
-        Principal::check_sender(&request, Rank(request.get_ref().rank))?;
+        self.check_daemon(&request, Daemon::Rank(Rank(request.get_ref().rank))).await?;
         let request = request.into_inner();
         let command = Command::AllocateInos(AllocateInos {
             shard: request.shard,
@@ -334,13 +361,11 @@ impl ClusterService for Cluster {
     }
 
     async fn split_subtree(&self, request: Request<mon::SplitSubtreeRequest>) -> Answer<mon::SplitSubtreeResponse> {
-        let result = self.propose(subtree::split(request.into_inner())?).await?;
-        match result.value {
-            CommandValue::Subtree(id) => {
-                Ok(Response::new(mon::SplitSubtreeResponse { subtree: id.0, map_epoch: result.epoch.0 }))
-            }
-            _ => Err(unexpected().into()),
-        }
+        first_subtree(self.propose(subtree::split(request.into_inner())?).await?)
+    }
+
+    async fn deal_subtree(&self, request: Request<mon::DealSubtreeRequest>) -> Answer<mon::SplitSubtreeResponse> {
+        first_subtree(self.propose(Command::DealSubtree(request.into_inner())).await?)
     }
 
     async fn merge_subtree(&self, request: Request<mon::MergeSubtreeRequest>) -> Answer<mon::MergeSubtreeResponse> {

@@ -207,6 +207,7 @@ pub fn rank(boot: u8) -> RegisterRankRequest {
         rank: 0,
         boot_id: vec![boot; 16].into(),
         address: "127.0.0.1:9100".into(),
+        host: String::new(),
         version: Some(pando_mon_client::version()),
     }
 }

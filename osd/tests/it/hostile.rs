@@ -249,6 +249,7 @@ async fn r2_a_subtree_epoch_that_the_map_does_not_have_is_refused() {
             rank: 0,
             boot_id: Bytes::from(vec![boot]),
             address: "127.0.0.1:1".to_owned(),
+            host: String::new(),
         };
         cluster.mon.register_rank(rank)
     };

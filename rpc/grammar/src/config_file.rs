@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
+use std::str::FromStr;
 
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize as _, Deserializer};
@@ -28,11 +29,19 @@ pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>, program: &str) -
 
 /// Reads a size that is a number or a text.
 pub fn size<'de, D: Deserializer<'de>>(value: D) -> Result<Option<u64>, D::Error> {
-    let text = match Value::deserialize(value)? {
+    crate::size::parse(&text(value)?).map(Some).map_err(D::Error::custom)
+}
+
+/// Reads a number or a text as the flag of the same name does.
+pub fn parsed<'de, D: Deserializer<'de>, T: FromStr<Err = String>>(value: D) -> Result<Option<T>, D::Error> {
+    text(value)?.parse().map(Some).map_err(D::Error::custom)
+}
+
+fn text<'de, D: Deserializer<'de>>(value: D) -> Result<String, D::Error> {
+    Ok(match Value::deserialize(value)? {
         Value::String(text) => text,
         other => other.to_string(),
-    };
-    crate::size::parse(&text).map(Some).map_err(D::Error::custom)
+    })
 }
 
 /// Reads a text or a list of texts, and joins the list with commas.

@@ -6,7 +6,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-use pando_proto::access::{ANONYMOUS, Identity, Role};
+use pando_proto::access::{ANONYMOUS, Identity, Role, host_in_identity};
 use pando_proto::{Error, Reason};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -14,7 +14,7 @@ use rcgen::{
 };
 use tempfile::{NamedTempFile, PersistError};
 
-use super::credential::{DAEMON_DNS_NAME, Parts, common_name, date, identity_of};
+use super::credential::{COMMON_NAME_OF_HOSTS, DAEMON_DNS_NAME, Parts, common_name, date, identity_of};
 use super::credential_file::read_secret;
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -165,6 +165,10 @@ impl Authority {
     pub fn issue(&self, name: &str, lifetime: Duration) -> Result<Issued, Error> {
         let is_daemon = Self::check_name(name)?.is_some_and(Role::is_daemon);
         let mut params = params(name, if is_daemon { vec![DAEMON_DNS_NAME.to_owned()] } else { Vec::new() }, lifetime)?;
+        if let Some(host) = host_in_identity(name) {
+            params.distinguished_name.push(DnType::CommonName, COMMON_NAME_OF_HOSTS);
+            params.distinguished_name.push(DnType::OrganizationalUnitName, host);
+        }
         params.is_ca = IsCa::ExplicitNoCa;
         // RFC 5280, section 4.2.1.1.
         params.use_authority_key_identifier_extension = true;

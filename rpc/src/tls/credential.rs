@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use pando_proto::access::{Identity, Role, parse_serial, renewal_due, reported_due};
+use pando_proto::access::{Identity, Role, identity_of_host, parse_serial, renewal_due, reported_due};
 use rustls::client::danger::ServerCertVerifier as _;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -17,12 +17,16 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use x509_cert::Certificate;
 use x509_cert::der::Decode as _;
-use x509_cert::der::oid::db::rfc4519::COMMON_NAME;
+use x509_cert::der::oid::ObjectIdentifier;
+use x509_cert::der::oid::db::rfc4519::{COMMON_NAME, ORGANIZATIONAL_UNIT_NAME};
 
 use super::chain::is_trusted;
 
 /// The DNS name in the certificates of daemons, and in no others. Callers verify it instead of an address.
 pub const DAEMON_DNS_NAME: &str = "pando.internal";
+/// The common name in the certificates of `mds.HOST`, whose organizational unit has the host. Clients of release 0.6
+/// refuse a server named `mds.HOST`, but accept this name. No rank has its number.
+pub(super) const COMMON_NAME_OF_HOSTS: &str = "mds.1024";
 const HTTP2: &[u8] = b"h2";
 /// Largest number of certificates in a file.
 const MAX_CERTIFICATES: usize = 16;
@@ -77,16 +81,27 @@ fn decode(certificate: &CertificateDer<'_>) -> Result<Certificate, String> {
 
 /// Returns the only common name of a certificate's subject.
 pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Result<String, String> {
+    let cure = "has not exactly one common name: issue it with its identity as the common name";
+    only_attribute(certificate, COMMON_NAME)?.ok_or_else(|| cure.to_owned())
+}
+
+/// Returns the value of an attribute if the certificate's subject has it exactly once.
+fn only_attribute(certificate: &CertificateDer<'_>, oid: ObjectIdentifier) -> Result<Option<String>, String> {
     let decoded = decode(certificate)?;
-    let mut names = decoded.tbs_certificate().subject().iter().filter(|attribute| attribute.oid == COMMON_NAME);
-    match (names.next(), names.next()) {
-        (Some(name), None) => Ok(String::from_utf8_lossy(name.value.value()).into_owned()),
-        _ => Err("has not exactly one common name: issue it with its identity as the common name".to_owned()),
-    }
+    let mut found = decoded.tbs_certificate().subject().iter().filter(|attribute| attribute.oid == oid);
+    Ok(match (found.next(), found.next()) {
+        (Some(only), None) => Some(String::from_utf8_lossy(only.value.value()).into_owned()),
+        _ => None,
+    })
 }
 
 pub(super) fn identity_of(certificate: &CertificateDer<'_>) -> Result<Identity, String> {
-    let name = common_name(certificate)?;
+    let mut name = common_name(certificate)?;
+    if name == COMMON_NAME_OF_HOSTS
+        && let Some(host) = only_attribute(certificate, ORGANIZATIONAL_UNIT_NAME)?
+    {
+        name = identity_of_host(&host).map_err(|cause| format!("has a wrong organizational unit: {cause}"))?;
+    }
     Role::in_name(&name).map_err(|cause| format!("has a wrong common name: {cause}"))?;
     let content = decode(certificate)?.tbs_certificate().clone();
     let digits = hex::encode(content.serial_number().as_bytes());

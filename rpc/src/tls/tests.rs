@@ -243,3 +243,12 @@ fn damaged_credentials_are_refused_or_keep_their_identity() {
         }
     });
 }
+
+#[test]
+fn the_credential_of_a_host_has_a_common_name_that_release_0_6_accepts() {
+    let site = Site::new();
+    let file = site.issue("mds.host-a");
+    let parts = credential::Parts::parse(&std::fs::read(&file).unwrap()).unwrap();
+    assert_eq!(credential::common_name(&parts.key.cert[0]).unwrap(), "mds.1024");
+    assert_eq!(identity_in(&file).unwrap().name, "mds.host-a");
+}

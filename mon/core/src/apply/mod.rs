@@ -18,6 +18,7 @@ mod quota;
 mod rank;
 mod setting;
 mod snapshots;
+mod split;
 mod stores;
 mod subtree;
 mod transaction;
@@ -60,6 +61,7 @@ impl ClusterMap {
             Command::CancelMoves(command) => osd::cancel_moves(self, *command),
             Command::OsdOut(command) => osd::out(self, *command),
             Command::RegisterRank(command) => rank::register(self, command),
+            Command::ReserveRanks(command) => rank::reserve(self, command),
             Command::RankDown(command) => rank::down(self, command),
             Command::RankUp(command) => rank::up(self, *command),
             Command::RegisterClient(command) => client::register(self, command),
@@ -79,7 +81,8 @@ impl ClusterMap {
             Command::SetOsds(command) => holds::set(self, command),
             Command::RemoveOsd(command) => osd::remove(self, *command),
             Command::RemoveRank(command) => rank::remove(self, *command),
-            Command::SplitSubtree(command) => subtree::split(self, command),
+            Command::SplitSubtree(command) => split::split(self, command),
+            Command::DealSubtree(command) => split::deal(self, command),
             Command::MergeSubtree(command) => subtree::merge(self, command),
             Command::StartMove(command) => subtree::start_move(self, *command),
             Command::CommitMove(command) => subtree::commit_move(self, *command),

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use pando_proto::access::identity_of_host;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::{Epoch, Ino, Rank};
 
 use super::{Applied, CHANGED, UNCHANGED, check_address, check_token};
-use crate::command::{CommandError, CommandValue, DaemonState, DrainRank, RankDown, RegisterRank, RemoveDaemon};
+use crate::command::{
+    CommandError, CommandValue, DaemonState, DrainRank, RankDown, RegisterRank, RemoveDaemon, ReserveRanks,
+};
 use crate::map::{ClusterMap, RankInfo, Subtree};
 
 /// Highest number of a rank.
@@ -28,6 +31,7 @@ pub(super) fn register(map: &mut ClusterMap, command: &RegisterRank) -> Applied 
         incarnation: before.incarnation + u64::from(restarted),
         boot_id: command.boot_id.clone(),
         draining: before.draining,
+        host: before.host.clone(),
     };
     let value = CommandValue::Rank(info.incarnation);
     if info == before {
@@ -50,6 +54,57 @@ pub(super) fn register(map: &mut ClusterMap, command: &RegisterRank) -> Applied 
     map.subtrees.entry(ROOT_SUBTREE).or_insert_with(|| root(rank, since));
     assign_unowned(map, rank);
     Ok((true, value))
+}
+
+/// Gives a host the lowest free numbers for the ranks that it lacks, or removes its highest ones.
+pub(super) fn reserve(map: &mut ClusterMap, command: &ReserveRanks) -> Applied {
+    let host = &command.host;
+    identity_of_host(host).map_err(CommandError::Invalid)?;
+    if command.count == 0 {
+        return Err(CommandError::Invalid("a host has at least one rank".to_owned()));
+    }
+    if let Some((rank, info)) = map.ranks_of_host(host).find(|(_, info)| info.up) {
+        let message = format!("{rank} (at {}) holds a lease: stop the pando-mds of {host} first", info.address);
+        return Err(CommandError::InUse(message));
+    }
+    let count = command.count as usize;
+    let own: Vec<Rank> = map.ranks_of_host(host).map(|(rank, _)| rank).collect();
+    if count == own.len() {
+        return Ok(UNCHANGED);
+    }
+    if count < own.len() {
+        retire(map, &own[count..], own[0]);
+        return Ok(CHANGED);
+    }
+    let lacking = count - own.len();
+    let free: Vec<Rank> = (0..=MAX_RANK).map(Rank).filter(|rank| !map.ranks.contains_key(rank)).take(lacking).collect();
+    if free.len() < lacking {
+        let message = format!("ranks are numbered 0 to {MAX_RANK}, and only {} numbers are free", free.len());
+        return Err(CommandError::Invalid(message));
+    }
+    // No process of a removed rank with the same number may have this incarnation, or its heartbeat would revive it.
+    let incarnation = map.rank_incarnation_floor + 1;
+    let reserved = RankInfo { incarnation, host: host.clone(), ..RankInfo::default() };
+    for rank in free {
+        map.ranks.insert(rank, reserved.clone());
+    }
+    Ok(CHANGED)
+}
+
+/// Gives the subtrees of ranks that are down to `heir`, or removes the ranks if they own none. They own subtrees only
+/// while no rank is up, so the first rank that registers takes those over from the heir.
+fn retire(map: &mut ClusterMap, ranks: &[Rank], heir: Rank) {
+    let now = map.next_epoch();
+    let mut were_owners = false;
+    for subtree in map.subtrees.values_mut().filter(|subtree| ranks.contains(&subtree.owner)) {
+        subtree.set_owner(heir, now);
+        were_owners = true;
+    }
+    if !were_owners {
+        for rank in ranks {
+            forget(map, *rank);
+        }
+    }
 }
 
 fn root(owner: Rank, since: Epoch) -> Subtree {
@@ -163,10 +218,16 @@ pub(super) fn remove(map: &mut ClusterMap, command: RemoveDaemon) -> Applied {
         let message = format!("{rank} owns {id} (`{}`): move it to another rank first", hint.escape_debug());
         return Err(CommandError::InUse(message));
     }
-    map.rank_incarnation_floor = map.rank_incarnation_floor.max(info.incarnation);
+    forget(map, rank);
+    Ok(CHANGED)
+}
+
+/// Removes a rank that is down and owns nothing, with its pins.
+fn forget(map: &mut ClusterMap, rank: Rank) {
+    let incarnation = map.ranks.get(&rank).map_or(0, |info| info.incarnation);
+    map.rank_incarnation_floor = map.rank_incarnation_floor.max(incarnation);
     map.ranks.remove(&rank);
     for subtree in map.subtrees.values_mut().filter(|subtree| subtree.pin == Some(rank)) {
         subtree.pin = None;
     }
-    Ok(CHANGED)
 }

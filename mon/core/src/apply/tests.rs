@@ -13,6 +13,7 @@ mod hosts;
 mod mons;
 mod pgs;
 mod random;
+mod rank_hosts;
 mod schedules;
 mod subtrees;
 mod transactions;

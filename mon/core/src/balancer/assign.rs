@@ -6,16 +6,12 @@ use pando_proto::{Rank, SubtreeId};
 
 use super::constraints::pinned_to;
 use super::load::{Load, weights};
-use crate::map::ClusterMap;
+use crate::map::{ClusterMap, RankInfo};
 
 /// Chooses a new owner for each subtree of the rank `dead`. Empty if no other rank is up. `loads` contains the last
 /// reports of all ranks, including `dead`.
 pub fn assign(map: &ClusterMap, loads: &BTreeMap<Rank, Load>, dead: Rank) -> Vec<(SubtreeId, Rank)> {
-    let up = map.ranks.iter().filter(|(rank, info)| info.up && **rank != dead);
-    let survivors: Vec<(Rank, bool)> = up.map(|(rank, info)| (*rank, info.draining)).collect();
-    let some_stay = survivors.iter().any(|(_, draining)| !draining);
-    let takers: Vec<Rank> =
-        survivors.iter().filter(|(_, drains)| !(some_stay && *drains)).map(|(rank, _)| *rank).collect();
+    let takers = takers(map, dead);
     let known = known_weights(map, loads);
     let mut busy: BTreeMap<Rank, f64> =
         takers.iter().map(|rank| (*rank, load_of_rank(map, loads, &known, *rank))).collect();
@@ -36,6 +32,16 @@ pub fn assign(map: &ClusterMap, loads: &BTreeMap<Rank, Load>, dead: Rank) -> Vec
         assigned.push((id, to));
     }
     assigned
+}
+
+/// Returns the best ranks to take over from `dead`: those that are not being drained, and among them those on other
+/// hosts. The ranks of one host usually fail together, but their leases do not end at the same moment.
+fn takers(map: &ClusterMap, dead: Rank) -> Vec<Rank> {
+    let failed = map.ranks.get(&dead);
+    let drawbacks = |info: &RankInfo| (info.draining, failed.is_some_and(|failed| failed.shares_host_with(info)));
+    let survivors = || map.ranks.iter().filter(|(rank, info)| info.up && **rank != dead);
+    let least = survivors().map(|(_, info)| drawbacks(info)).min();
+    survivors().filter(|(_, info)| Some(drawbacks(info)) == least).map(|(rank, _)| *rank).collect()
 }
 
 /// Load of each subtree in thousandths of a rank's time. For a subtree that has just moved, the report of the previous

@@ -14,6 +14,17 @@ pub struct RegisterRank {
     pub address: String,
 }
 
+/// See [`Command::ReserveRanks`](super::Command::ReserveRanks).
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct ReserveRanks {
+    /// Name of the host.
+    #[prost(string, tag = "1")]
+    pub host: String,
+    /// Number of ranks that the host runs from now on.
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+}
+
 /// See [`Command::RankDown`](super::Command::RankDown).
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RankDown {

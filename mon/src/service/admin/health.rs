@@ -39,6 +39,7 @@ pub(super) fn judge(map: &ClusterMap, known: &Status, others: Vec<String>) -> mo
         copy_notes(map, known.storage.copies),
         storage_notes(map, &known.storage.scrub),
         version_notes(map, &known.versions),
+        Vec::from_iter(super::ranks::standby_note(map)),
     ]
     .concat();
     mon::Health { is_healthy: problems.is_empty(), verdict, problems, notes }

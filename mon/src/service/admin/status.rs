@@ -12,7 +12,7 @@ use pando_proto::{Error, OsdId, PgId, mon};
 use super::mirrors::{self, MirrorEnd};
 use super::schedules::{self, Schedules};
 use super::space::{self, Space};
-use super::{access, activity, directories, health, jobs, kinds, osd_warnings};
+use super::{access, activity, directories, health, jobs, kinds, osd_warnings, ranks};
 use crate::input::{Input, MonStates, Status};
 use crate::node::Leadership;
 
@@ -173,19 +173,7 @@ fn warnings(map: &ClusterMap, known: &Status, large_trashes: Option<String>) -> 
     if map.stores.migration != 0 {
         warnings.push("changes wait while `pando pool migrate` copies the records".to_owned());
     }
-    for (rank, info) in map.ranks.iter().filter(|(_, info)| !info.up) {
-        let owns = map.subtrees.values().any(|subtree| subtree.owner == *rank);
-        let rest = if let Some(failure) = known.failures.get(&Daemon::Rank(*rank)) {
-            format!("it has exited: {failure}")
-        } else if known.suspended.contains(&Daemon::Rank(*rank)) {
-            "the mons reach it, but no client did: check the network and its --advertise address".to_owned()
-        } else if owns {
-            "start its pando-mds; its files wait".to_owned()
-        } else {
-            format!("it owns nothing: start its pando-mds, or `pando rank rm {}` if it was a mistake", rank.0)
-        };
-        warnings.push(format!("{rank} (last at {}) is down: {rest}", info.address));
-    }
+    warnings.extend(ranks::warnings(map, known));
     if map.ranks.is_empty() {
         warnings.push("no metadata server has registered: start a pando-mds".to_owned());
     }

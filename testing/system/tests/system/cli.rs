@@ -43,6 +43,7 @@ mod mount_snapshots;
 mod old_command_lines;
 mod old_services;
 mod quotas;
+mod rank_hosts;
 mod ranks;
 mod repeated_copies;
 mod replacements;
@@ -131,6 +132,10 @@ fn up_command(data: &Path, flags: &[&str]) -> Command {
         command.args(["--osds", "1"]);
     }
     split::add_ranks(&mut command);
+    // The default depends on the machine.
+    if command.get_args().all(|word| word != "--mds" && word != "--demo") {
+        command.args(["--mds", "1"]);
+    }
     command.env_remove("RUST_LOG");
     command
 }

@@ -24,7 +24,7 @@ fn run_with_archive(commit: &str, archive: &[u8], script: &str) {
         r#"{HELPERS}
         fixtures=$PROJECT/testing/system/tests/data/{commit}; free_port={free_port}; mv "{unpacked}"/* .
         start_old_cluster() {{
-          : >up.json
+          : >up.json; [[ " $* " = *" --mds "* ]] || set -- --mds 1 "$@"
           env -u PANDO_CREDENTIAL -u PANDO_MONS pando up --json --http off --data data --mon-port {mon_port} "$@" >up.json &
           cluster=$!
           until [ -s up.json ]; do kill -0 $cluster; sleep 0.1; done

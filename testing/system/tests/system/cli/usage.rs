@@ -37,7 +37,7 @@ fn wrong_usage_is_told_with_a_way_out() {
         (&["--inline-limit", "4x"], "`4x` is no size"),
         (&["--mds-cache-bytes", "0"], "at least 1M"),
         (&["--osds", "65"], "1..=64"),
-        (&["--mds", "65"], "1..=64"),
+        (&["--mds", "65"], "1 to 64"),
         (&["--mons-count", "3", "--mon-port", "65534"], "at most 65533"),
         (&["--engine", "tape"], "fjall"),
     ] {

@@ -257,6 +257,14 @@ async fn r73_a_daemon_acts_only_in_its_own_name() {
     with_site(async |site| {
         site.issue("mds.7");
         site.issue("mon.7");
+        site.issue("mds.1");
+        site.issue("mds.here");
+        site.issue("mds.there");
+        let reserve = || mon::ReserveRanksRequest { host: "here".to_owned(), count: 1, ..Default::default() };
+        for name in ["mds.7", "mds.there"] {
+            assert_eq!(site.mons(name).reserve_ranks(reserve()).await.unwrap_err().errno, Errno::EPERM, "{name}");
+        }
+        assert_eq!(site.mons("mds.here").reserve_ranks(reserve()).await.unwrap(), [1]);
         site.add_user("a", false).await;
         let addresses = vec![site.address("pando.mds.v1"), site.address("pando.mon.v1")];
         MonClient::new(site.net("a"), addresses).unwrap().register_client("R47: a rank is no mon").await.unwrap();
@@ -264,6 +272,9 @@ async fn r73_a_daemon_acts_only_in_its_own_name() {
         assert_eq!(site.mons("mds.7").register_rank(as_rank_0).await.unwrap_err().errno, Errno::EPERM);
         for (name, daemon) in [
             ("mds.7", pando_mon_client::Daemon::Rank(pando_proto::Rank(0))),
+            ("mds.here", pando_mon_client::Daemon::Rank(pando_proto::Rank(0))),
+            ("mds.there", pando_mon_client::Daemon::Rank(pando_proto::Rank(1))),
+            ("mds.1", pando_mon_client::Daemon::Rank(pando_proto::Rank(1))),
             ("mds.7", pando_mon_client::Daemon::Osd(pando_proto::OsdId(1))),
             ("osd.host-0", pando_mon_client::Daemon::Rank(pando_proto::Rank(0))),
         ] {

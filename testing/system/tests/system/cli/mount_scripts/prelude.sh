@@ -7,6 +7,7 @@ start_cluster() {
   : >up.json
   unset PANDO_SPLITS
   if [[ ${PANDO_TEST_SPLIT:-} = 1 && " $* " != *" --mds "* ]]; then set -- --mds 3 "$@"; export PANDO_SPLITS=1; fi
+  [[ " $* " = *" --mds "* ]] || set -- --mds 1 "$@"
   [[ " $* " = *" --osds "* ]] || set -- --osds 1 "$@"
   pando up --json --data data --mon-port "$port" "$@" >up.json &
   cluster=$!

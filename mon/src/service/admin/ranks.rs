@@ -1,0 +1,54 @@
+//! Warnings about ranks that are down, and a note about ranks without a standby.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pando_cluster_map::ClusterMap;
+use pando_mon_client::Daemon;
+use pando_proto::Rank;
+
+use super::health::names;
+use crate::input::Status;
+
+/// Returns one warning for each process with ranks that are down.
+pub(super) fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let mut of_hosts: BTreeMap<&str, Vec<Rank>> = BTreeMap::new();
+    for (rank, info) in map.ranks.iter().filter(|(_, info)| !info.up) {
+        if info.host.is_empty() {
+            let advice = advice(map, known, &[*rank], &rank.0.to_string());
+            warnings.push(format!("{rank} (last at {}) is down: {advice}", info.address));
+        } else {
+            of_hosts.entry(&info.host).or_default().push(*rank);
+        }
+    }
+    for (host, ranks) in of_hosts {
+        let listed = names(ranks.iter().map(ToString::to_string));
+        warnings.push(format!("the host {host} has {listed} down: {}", advice(map, known, &ranks, host)));
+    }
+    warnings
+}
+
+/// Returns why the ranks of a process are down, or what to do. `pando rank rm` knows them as `name`.
+fn advice(map: &ClusterMap, known: &Status, ranks: &[Rank], name: &str) -> String {
+    if let Some(failure) = ranks.iter().find_map(|rank| known.failures.get(&Daemon::Rank(*rank))) {
+        format!("it has exited: {failure}")
+    } else if ranks.iter().any(|rank| known.suspended.contains(&Daemon::Rank(*rank))) {
+        "the mons reach it, but no client did: check the network and its --advertise address".to_owned()
+    } else if map.subtrees.values().any(|subtree| ranks.contains(&subtree.owner)) {
+        "start its pando-mds; its files wait".to_owned()
+    } else {
+        format!("it owns nothing: start its pando-mds, or `pando rank rm {name}` if it was a mistake")
+    }
+}
+
+/// Returns a note if one process runs all ranks of a cluster with several hosts. They look like standbys for each
+/// other, but fail together.
+pub(super) fn standby_note(map: &ClusterMap) -> Option<String> {
+    let mut running = map.ranks.iter().filter(|(_, info)| info.up);
+    let (rank, info) = running.nth(1)?;
+    let hosts_of_osds: BTreeSet<_> = map.osds.values().map(|osd| &osd.host).collect();
+    if hosts_of_osds.len() < 2 || map.standbys_of(*rank).next().is_some() {
+        return None;
+    }
+    Some(format!("no rank is a standby, because one process on {} runs them all: start another pando-mds", info.host))
+}
