@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum as _};
 use pando_grammar::duration::{self, DAY, MILLISECOND, MINUTE, SECOND};
-use pando_torture::{FaultKind, Pace, ProgramDir, Programs};
+use pando_torture::{FaultKind, Pace, ProgramDir, Programs, RankLayout};
 
 #[derive(Args)]
 pub(super) struct TortureArgs {
@@ -30,6 +30,9 @@ pub(super) struct TortureArgs {
     /// Initial number of OSDs. Each has its own disk, and every byte has three replicas.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(4..=16))]
     osds: u32,
+    /// Runs two processes with this many ranks each, instead of three processes with one.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=16))]
+    ranks_per_process: Option<u32>,
     /// Directory with pando, pando-mon, pando-osd and pando-mds [default: loadgen's own]. Prefix it with `mon=`,
     /// `osd=`, `mds=` or `mount=` to apply it to those processes only. Can be repeated.
     #[arg(long, value_name = "[KIND=]DIR")]
@@ -67,6 +70,7 @@ impl TortureArgs {
             paces: self.paces,
             stall_limit: self.stall_seconds,
             osds: if self.mixed_disks { self.osds.max(6) } else { self.osds },
+            ranks: self.ranks_per_process.map_or(RankLayout::Separate, RankLayout::Shared),
             has_mixed_disks: self.mixed_disks,
             switches_compression: self.compression,
             programs: Programs::find(&self.programs)?,

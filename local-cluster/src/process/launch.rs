@@ -35,6 +35,12 @@ impl Launch {
         Self { program: "pando-mds", args: Vec::new() }.option("--mons", mons).option("--rank", rank.to_string())
     }
 
+    /// Begins the command line of a process that runs `count` ranks of a host.
+    pub fn ranks(mons: &str, host: &str, count: u32) -> Self {
+        let launch = Self { program: "pando-mds", args: Vec::new() };
+        launch.option("--mons", mons).option("--host", host).option("--ranks", count.to_string())
+    }
+
     /// Adds a flag with its value.
     pub fn option(mut self, name: &str, value: impl AsRef<OsStr>) -> Self {
         self.args.push(name.into());

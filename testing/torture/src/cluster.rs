@@ -32,23 +32,49 @@ const MONS: u32 = 3;
 pub const HOSTS: u32 = 3;
 /// OSDs that faults add in one run.
 pub const MAX_ADDED_OSDS: u32 = 4;
+/// Distance between the first ports of two processes of ranks.
+const PORTS_PER_RANK_PROCESS: u32 = 20;
 /// The identities of the run itself and of the mounts, if the cluster is secured.
 const ADMIN: &str = "admin.torture";
 const USER: &str = "torture";
+
+/// The processes that run the ranks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RankLayout {
+    /// Each of three ranks has its own process.
+    Separate,
+    /// Two processes run so many ranks each.
+    Shared(u32),
+}
+
+impl RankLayout {
+    fn processes(self) -> u32 {
+        if self == Self::Separate { RANKS } else { 2 }
+    }
+
+    /// Returns the number of all ranks.
+    pub fn ranks(self) -> u32 {
+        match self {
+            Self::Separate => RANKS,
+            Self::Shared(each) => self.processes() * each,
+        }
+    }
+}
 
 /// Daemon of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Daemon {
     Mon(u32),
     Osd(u32),
+    /// The process with this index. It runs the rank with the same number, or several ranks.
     Rank(u32),
 }
 
 impl Daemon {
     /// Returns all daemons of a cluster with so many OSDs, in the order of their start.
-    pub fn all(osds: u32) -> Vec<Self> {
+    pub fn all(osds: u32, ranks: RankLayout) -> Vec<Self> {
         let mons = (1..=MONS).map(Self::Mon);
-        mons.chain((1..=osds).map(Self::Osd)).chain((0..RANKS).map(Self::Rank)).collect()
+        mons.chain((1..=osds).map(Self::Osd)).chain((0..ranks.processes()).map(Self::Rank)).collect()
     }
 
     /// Returns the number of the daemon's host, from 1.
@@ -59,12 +85,17 @@ impl Daemon {
         }
     }
 
+    fn host_name(self) -> String {
+        format!("host-{}", self.host())
+    }
+
     /// Returns the name in the daemon's credential.
-    fn identity(self) -> String {
+    fn identity(self, ranks: RankLayout) -> String {
         match self {
             Self::Mon(id) => format!("mon.{id}"),
             Self::Osd(id) => format!("osd.{id}"),
-            Self::Rank(rank) => format!("mds.{rank}"),
+            Self::Rank(rank) if ranks == RankLayout::Separate => format!("mds.{rank}"),
+            Self::Rank(_) => format!("mds.{}", self.host_name()),
         }
     }
 
@@ -73,7 +104,7 @@ impl Daemon {
         let port = match self {
             Self::Mon(id) => 7100 + id,
             Self::Osd(id) => 7200 + id,
-            Self::Rank(rank) => 7300 + rank,
+            Self::Rank(rank) => 7300 + rank * PORTS_PER_RANK_PROCESS,
         };
         format!("127.0.0.1:{port}")
     }
@@ -110,6 +141,7 @@ pub struct Cluster {
     programs: Programs,
     authority: Option<Authority>,
     osds: u32,
+    ranks: RankLayout,
     has_mixed_disks: bool,
     dir: PathBuf,
     logs: PathBuf,
@@ -118,8 +150,8 @@ pub struct Cluster {
 impl Cluster {
     /// Creates a cluster in `dir` with the directories of the load, and mounts it.
     pub fn start(options: &crate::Options, dir: &Path, logs: &Path) -> anyhow::Result<Self> {
-        let crate::Options { ref programs, osds, is_secured, .. } = *options;
-        let authority = is_secured.then(|| issue_credentials(&dir.join("credentials"), osds)).transpose()?;
+        let crate::Options { ref programs, osds, ranks, is_secured, .. } = *options;
+        let authority = is_secured.then(|| issue_credentials(&dir.join("credentials"), osds, ranks)).transpose()?;
         network::use_credential(authority.as_ref().map(|authority| authority.path_of(ADMIN)).as_deref())?;
         let mut cluster = Self {
             mounts: Vec::new(),
@@ -129,11 +161,12 @@ impl Cluster {
             programs: programs.clone(),
             authority,
             osds,
+            ranks,
             has_mixed_disks: options.has_mixed_disks,
             dir: dir.to_owned(),
             logs: logs.to_owned(),
         };
-        for daemon in Daemon::all(osds) {
+        for daemon in Daemon::all(osds, ranks) {
             if !matches!(daemon, Daemon::Rank(_)) {
                 let disk = Disk::create(dir, &daemon.to_string()).context("cannot make a disk")?;
                 cluster.disks.insert(daemon, disk);
@@ -142,7 +175,7 @@ impl Cluster {
         let creation = ["--bootstrap", "--replicas", "3", "--expected-osds", &osds.to_string()];
         run_tool(cluster.command(Daemon::Mon(1)).args(creation)).context("cannot create the cluster")?;
         cluster.start_missing_daemons()?;
-        distribute_directories().context("cannot create the directories of the load")?;
+        distribute_directories(ranks).context("cannot create the directories of the load")?;
         if is_secured {
             add_user().context("cannot add the user of the mounts")?;
         }
@@ -168,12 +201,17 @@ impl Cluster {
                 }
                 (&self.programs.mon, launch)
             }
-            Daemon::Osd(_) => (&self.programs.osd, Launch::osd(&mon_addresses(), &format!("host-{}", daemon.host()))),
-            Daemon::Rank(rank) => (&self.programs.mds, Launch::rank(&mon_addresses(), rank)),
+            Daemon::Osd(_) => (&self.programs.osd, Launch::osd(&mon_addresses(), &daemon.host_name())),
+            Daemon::Rank(rank) => match self.ranks {
+                RankLayout::Separate => (&self.programs.mds, Launch::rank(&mon_addresses(), rank)),
+                RankLayout::Shared(each) => {
+                    (&self.programs.mds, Launch::ranks(&mon_addresses(), &daemon.host_name(), each))
+                }
+            },
         };
         let mut command = child_command(program, None);
         command.args(launch.option("--listen", daemon.address()).args);
-        self.add_credential(&mut command, &daemon.identity());
+        self.add_credential(&mut command, &daemon.identity(self.ranks));
         if let Daemon::Osd(id) = daemon
             && self.has_mixed_disks
         {
@@ -201,7 +239,7 @@ impl Cluster {
     /// Starts each daemon that does not run, and waits until it serves.
     pub fn start_missing_daemons(&mut self) -> anyhow::Result<()> {
         self.running.retain(|_, program| !program.has_ended());
-        for daemon in Daemon::all(self.osds) {
+        for daemon in self.daemons() {
             if self.running.contains_key(&daemon) {
                 continue;
             }
@@ -214,7 +252,7 @@ impl Cluster {
 
     /// Returns all daemons, also those that do not run.
     pub fn daemons(&self) -> Vec<Daemon> {
-        Daemon::all(self.osds)
+        Daemon::all(self.osds, self.ranks)
     }
 
     pub fn daemons_of_host(&self, host: u32) -> Vec<Daemon> {
@@ -291,11 +329,10 @@ impl Cluster {
     }
 }
 
-fn issue_credentials(dir: &Path, osds: u32) -> anyhow::Result<Authority> {
+fn issue_credentials(dir: &Path, osds: u32, ranks: RankLayout) -> anyhow::Result<Authority> {
     let authority = Authority::create(dir)?;
-    for name in
-        Daemon::all(osds + MAX_ADDED_OSDS).into_iter().map(Daemon::identity).chain([ADMIN, USER].map(str::to_owned))
-    {
+    let daemons = Daemon::all(osds + MAX_ADDED_OSDS, ranks).into_iter().map(|daemon| daemon.identity(ranks));
+    for name in daemons.chain([ADMIN, USER].map(str::to_owned)) {
         authority.issue(&name, DEFAULT_LIFETIME)?;
     }
     Ok(authority)
@@ -316,12 +353,14 @@ fn add_user() -> anyhow::Result<()> {
 
 /// Creates the directories of the load if they are missing, and moves each subtree to its rank. After a failover, one
 /// rank has all subtrees.
-pub fn distribute_directories() -> anyhow::Result<()> {
+pub fn distribute_directories(ranks: RankLayout) -> anyhow::Result<()> {
     let distribute = async {
         let tree = Tree::connect(&mon_addresses(), START).await?;
         tree.make_dir(ROOT).await?;
-        for rank in 0..RANKS {
-            tree.place(&format!("{ROOT}/{}", files::subtree(rank)), Rank(rank)).await?;
+        for subtree in 0..RANKS {
+            // Each process gets at least one subtree.
+            let owner = Rank(subtree * ranks.ranks() / RANKS);
+            tree.place(&format!("{ROOT}/{}", files::subtree(subtree)), owner).await?;
         }
         for dir in files::directories().into_iter().chain((0..RANKS).map(files::journal_dir)) {
             tree.make_dir(&format!("{ROOT}/{dir}")).await?;

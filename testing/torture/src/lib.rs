@@ -50,6 +50,7 @@ use anyhow::Context as _;
 use loadgen_harness::leftovers::Scratch;
 use loadgen_harness::report::Report;
 
+pub use self::cluster::RankLayout;
 pub use self::pace::Pace;
 pub use self::programs::{ProgramDir, Programs};
 pub use self::schedule::FaultKind;
@@ -81,6 +82,8 @@ pub struct Options {
     pub stall_limit: Duration,
     /// The cluster has so many OSDs.
     pub osds: u32,
+    /// These processes run the ranks.
+    pub ranks: RankLayout,
     /// These programs are tested.
     pub programs: Programs,
     /// This directory gets the disk images, and the logs of a failed run. `None` is the temporary directory.

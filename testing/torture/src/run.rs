@@ -190,7 +190,8 @@ impl<'a> Run<'a> {
         let end = options.duration;
         let mut kinds = options.faults.clone();
         kinds.retain(|kind| *kind != crate::FaultKind::MountKilled || crate::sandbox::resends_requests());
-        for planned in Schedule::new(&kinds, options.seed, options.osds, options.stall_limit, end) {
+        let schedule = Schedule::new(&kinds, options.seed, options.osds, options.stall_limit, end);
+        for planned in schedule.with_ranks(options.ranks) {
             let start = self.shared.now() + planned.calm;
             if start >= end {
                 break;
@@ -288,7 +289,8 @@ impl<'a> Run<'a> {
         self.shared.lock().end_impact(self.shared.now());
         self.shared.log("the fault has ended");
         self.wait_for_recovery(moves_copies)?;
-        distribute_directories().map_err(|error| self.fail("move of the subtrees", "success", format!("{error:#}")))
+        distribute_directories(self.options.ranks)
+            .map_err(|error| self.fail("move of the subtrees", "success", format!("{error:#}")))
     }
 
     /// Starts jobs on a mount, and lets them run for a moment, so that a fault finds them with leases and unsent changes.
@@ -452,7 +454,8 @@ impl<'a> Run<'a> {
     }
 
     fn report(&self) -> anyhow::Result<Report> {
-        let target = format!("pando (processes: 3 mons, {} osds, 3 replicas, 3 ranks, 2 mounts)", self.options.osds);
+        let (osds, ranks) = (self.options.osds, self.options.ranks.ranks());
+        let target = format!("pando (processes: 3 mons, {osds} osds, 3 replicas, {ranks} ranks, 2 mounts)");
         let mut report = Report::new("torture", target, CLIENTS);
         self.shared.lock().fill_report(&mut report);
         report.seconds = self.shared.now().as_secs_f64();

@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use loadgen_harness::content::mix;
 use loadgen_harness::random::{Random, Rounds};
 
-use super::cluster::{Daemon, HOSTS, MAX_ADDED_OSDS};
+use super::cluster::{Daemon, HOSTS, MAX_ADDED_OSDS, RankLayout};
 use super::messages::{CLIENTS, MOUNTS, client_name};
 use super::monitor::Impact;
 
@@ -127,6 +127,7 @@ pub struct Schedule {
     /// The OSDs after the faults so far.
     osds: u32,
     max_osds: u32,
+    ranks: RankLayout,
     long_duration: Duration,
     may_end_sessions: bool,
 }
@@ -138,14 +139,21 @@ impl Schedule {
             kinds: Rounds::new(kinds),
             osds,
             max_osds: osds + MAX_ADDED_OSDS,
+            ranks: RankLayout::Separate,
             long_duration: stall_limit + LONG_FAULT_EXCESS,
             may_end_sessions: run_duration >= LONG_RUN,
         }
     }
 
+    /// Lets the faults hit these processes of ranks.
+    #[must_use]
+    pub fn with_ranks(self, ranks: RankLayout) -> Self {
+        Self { ranks, ..self }
+    }
+
     /// Chooses so many different daemons among those that pass the filter.
     fn choose_daemons(&mut self, count: usize, filter: fn(&Daemon) -> bool) -> Vec<Daemon> {
-        let candidates: Vec<Daemon> = Daemon::all(self.osds).into_iter().filter(filter).collect();
+        let candidates: Vec<Daemon> = Daemon::all(self.osds, self.ranks).into_iter().filter(filter).collect();
         let order = self.random.order(candidates.len());
         let mut chosen: Vec<Daemon> = order.into_iter().take(count).map(|index| candidates[index]).collect();
         chosen.sort();
@@ -157,7 +165,7 @@ impl Schedule {
         let is_mon = |daemon: &Daemon| matches!(daemon, Daemon::Mon(_));
         let is_rank = |daemon: &Daemon| matches!(daemon, Daemon::Rank(_));
         match (kind, self.random.below(8)) {
-            (FaultKind::Kill, 0) => Fault::Kill(Daemon::all(self.osds)),
+            (FaultKind::Kill, 0) => Fault::Kill(Daemon::all(self.osds, self.ranks)),
             (FaultKind::Kill, _) => Fault::Kill(self.choose_daemons(1, |_| true)),
             (FaultKind::Pause, 0) => Fault::Pause(self.choose_daemons(2, is_osd)),
             (FaultKind::Pause, 1) => Fault::Pause(self.choose_daemons(usize::MAX, is_rank)),
