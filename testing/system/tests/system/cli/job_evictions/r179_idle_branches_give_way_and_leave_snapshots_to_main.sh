@@ -11,6 +11,8 @@ push fourth -- true; [ "$(grep -o '^pando: /ci/[a-z]*: this idle' message | cut 
 pando quota set /ci --snapshots 100; push second -- sh -ec '[ ! -e new ]; touch again'; pando stat /ci/second/again
 wait_for is_gone third
 
+# The reserve is a quarter of the limit, so it needs 9 snapshots to cover 3. The jobs above may have left only 8.
+pando snapshot create /ci/photographed more
 pando quota set /ci --snapshots $(($(count) + 3))
 fails push fifth --max-outage 1 -- true; grep 'branches leave to other jobs' message
 pando run /ci/busy --at src --max-outage 1 -- true
