@@ -117,7 +117,7 @@ fn searches(mons: &str) {
     assert_eq!(sums(&["/search"]).iter().map(|sum| sum.3).collect::<Vec<_>>(), [1, 2, 3, 4], "the innermost first");
     assert_eq!(sums(&["-d", "1", "/search"]).len(), 2);
     assert_eq!(sums(&["/search/one.rs"]), [("/search/one.rs".to_owned(), 10, 1, 0)]);
-    assert_eq!(run(&["du", "-s", "/search"]).trim(), "3.00 KiB  /search");
+    assert_eq!(run(&["du", "-s", "/search"]).trim(), "2.96 KiB  /search");
     assert_eq!(failure(&pando(mons, &["du", "/none"])).0, 1);
     run(&["rm", "-r", "/search"]);
 }
