@@ -13,6 +13,9 @@ use tonic::transport::Channel;
 
 use super::handle::Cache;
 
+/// So many streams to one rank renew themselves. Their messages share a packet, and cost the rank less than one call.
+const MOST_SINGLE_RENEWALS: usize = 4;
+
 /// Returns the time between two renewals: a fifth of the lease time.
 fn interval(map: &ClusterMap) -> Duration {
     Duration::from_millis(map.setting_u64(settings::LEASE_MILLIS)).min(EXCLUSIVE_LEASE_TIME) / 5
@@ -37,8 +40,7 @@ impl Cache {
             by_owner.entry(owner).or_default().push(renewal);
         }
         for (owner, streams) in by_owner {
-            // A message on a stream costs less than a call.
-            if streams.len() > 1
+            if streams.len() > MOST_SINGLE_RENEWALS
                 && map.supports(Feature::JointRenewals)
                 && let Some(channel) = owner.and_then(|rank| state.io().known_channel(rank))
             {

@@ -1,7 +1,7 @@
 //! Number of entries of a log that may wait for the rank (R71).
 //!
 //! A recall waits for the whole log. So the log is kept as short as what the rank makes durable in about a second, or
-//! in a quarter of that while the rank asks for short logs.
+//! in an eighth of that while the rank asks for short logs.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -17,7 +17,7 @@ struct Target {
 }
 
 const USUAL: Target = Target { delay: Duration::from_secs(1), min_entries: 128 };
-const SHORT: Target = Target { delay: Duration::from_millis(250), min_entries: 16 };
+const SHORT: Target = Target { delay: Duration::from_millis(125), min_entries: 8 };
 const FIRST_ENTRIES: usize = 256;
 
 /// Entries whose acknowledgement is timed.
@@ -105,15 +105,15 @@ mod tests {
     }
 
     #[test]
-    fn r71_a_short_window_begins_at_once_and_holds_a_quarter_second() {
+    fn r71_a_short_window_begins_at_once_and_holds_an_eighth_of_a_second() {
         let mut window = Window::default();
         assert_eq!(after_rounds(&mut window, 50), 128);
         window.set_short(true);
-        assert_eq!(window.entries(), 16);
-        assert_eq!(after_rounds(&mut window, 1024), 256);
+        assert_eq!(window.entries(), 8);
+        assert_eq!(after_rounds(&mut window, 2048), 256);
         window.set_short(true);
         assert_eq!(window.entries(), 256, "each acknowledgement repeats the request");
-        assert_eq!(after_rounds(&mut window, 50), 16);
+        assert_eq!(after_rounds(&mut window, 50), 8);
         window.set_short(false);
         assert_eq!(window.entries(), 128);
         assert_eq!(after_rounds(&mut window, 1024), 1024);
