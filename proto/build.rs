@@ -9,7 +9,10 @@ mod stubs;
 
 /// The messages of this file are also JSON, and so are some of other files.
 const ACTIVITY: &str = "pando/mon/v1/activity.proto";
-const OTHER_JSON_MESSAGES: [&str; 9] = [
+const OTHER_JSON_MESSAGES: [&str; 12] = [
+    ".pando.mon.v1.Deal",
+    ".pando.mon.v1.Share",
+    ".pando.mon.v1.Piece",
     ".pando.mds.v1.Usage",
     ".pando.mds.v1.Quota",
     ".pando.mon.v1.Health",

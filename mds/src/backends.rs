@@ -25,8 +25,8 @@ use pando_proto::mds::{
 };
 use pando_proto::mon::change_snapshots_request::Change as SnapshotChange;
 use pando_proto::mon::{
-    ChangeSnapshotsRequest, CommitMoveRequest, DecideTransactionRequest, DropTrashRequest, MergeSubtreeRequest, Osd,
-    ReportQuotaRequest, SetInheritedLimitsRequest, SplitSubtreeRequest, StoreExpiryRequest,
+    ChangeSnapshotsRequest, CommitMoveRequest, DealSubtreeRequest, DecideTransactionRequest, DropTrashRequest,
+    MergeSubtreeRequest, Osd, ReportQuotaRequest, SetInheritedLimitsRequest, SplitSubtreeRequest, StoreExpiryRequest,
 };
 use pando_proto::osd::{CommitRequest, CommitResponse, ObjectId, RaiseFenceResponse, ThinRequest, TrimKind};
 use pando_proto::{ClientId, Epoch, Error, Ino, MAX_MESSAGE_BYTES, PgId, Rank, Reason, ShardId, SubtreeId};
@@ -114,6 +114,10 @@ pub trait Mons {
     }
     /// Makes a directory a subtree (R11). Returns its id and the epoch of the map.
     fn split(&self, request: SplitSubtreeRequest) -> Io<(SubtreeId, Epoch)>;
+    /// Makes several directories subtrees (R11). Returns the id of the first one and the epoch of the map.
+    fn deal(&self, _request: DealSubtreeRequest) -> Io<(SubtreeId, Epoch)> {
+        Box::pin(async { Err(Error::new(Reason::InvalidRequest, "there is no other rank")) })
+    }
     /// Merges a subtree into its parent (R11).
     fn merge(&self, request: MergeSubtreeRequest) -> Io<Epoch>;
     /// Ends an epoch of a subtree, and with it all proposals that name the epoch (R11). Returns the epoch of a map in
@@ -277,6 +281,7 @@ impl Mons for RankMons {
     forward! {
         fn fence_session(session: ClientId, subtree: SubtreeId, epoch: Epoch) -> Io<Epoch> = fence_session;
         fn split(request: SplitSubtreeRequest) -> Io<(SubtreeId, Epoch)> = split_subtree;
+        fn deal(request: DealSubtreeRequest) -> Io<(SubtreeId, Epoch)> = deal_subtree;
         fn merge(request: MergeSubtreeRequest) -> Io<Epoch> = merge_subtree;
         fn renew(subtree: SubtreeId, epoch: Epoch) -> Io<Epoch> = renew_subtree;
         fn cancel_move(subtree: SubtreeId, move_id: u64) -> Io<Epoch> = cancel_move;

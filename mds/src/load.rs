@@ -1,7 +1,7 @@
 //! Load of the rank and of its subtrees. The heartbeats report it to the balancer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ pub(crate) struct Gauge {
     operations: AtomicU64,
     busy_nanos: AtomicU64,
     inodes: AtomicU64,
+    /// The part of the load that a deal could give away, in thousandths.
+    divisible: AtomicU32,
     heat: Mutex<BTreeMap<Ino, (Bytes, f64)>>,
     /// Sessions that have not registered their handles yet (R19).
     awaited: Mutex<BTreeSet<ClientId>>,
@@ -88,6 +90,10 @@ impl Gauge {
     /// Sets the holder of a lease for which operations have waited longest, and the beginning of that wait (R59).
     pub fn awaits_holder(&self, holder: Option<(ClientId, Duration)>) {
         *self.awaited_holder.lock() = holder;
+    }
+
+    pub fn set_divisible(&self, part: f64) {
+        self.divisible.store(permille(part), Ordering::Relaxed);
     }
 
     pub fn set_usage(&self, usage: Option<Usage>) {
@@ -299,6 +305,7 @@ impl ReportedLoad {
             cached_inodes: gauge.map_or(0, |gauge| gauge.inodes.load(Ordering::Relaxed)),
             hot,
             usage: gauge.and_then(|gauge| *gauge.usage.lock()),
+            divisible_permille: gauge.map_or(0, |gauge| gauge.divisible.load(Ordering::Relaxed)),
         }
     }
 }

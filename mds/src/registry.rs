@@ -41,6 +41,7 @@ pub(crate) struct SubtreeRegistry {
     /// Memory for all caches, in bytes. It limits the imports.
     pub cache_bytes: u64,
     pub imports: Imports,
+    pub dealt_files: crate::dealt_files::DealtFiles,
     /// The failure that stopped the rank, if there was one.
     pub failure: Arc<OnceLock<Error>>,
     pub pending: PendingRequests,

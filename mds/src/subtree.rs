@@ -24,9 +24,9 @@ mod store;
 
 pub(crate) use actor::deps::ActorDeps;
 pub(crate) use actor::messages::{
-    AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, DirectoryLocation, Export, ExportStep, Freeze,
-    FreezeToken, HolderRequest, KeptAlive, ListOpenFiles, MapChanged, Part, Release, Released, Repair,
-    ResolveDirectory, SplitPoint, Stop, Submit, Synchronize, Thaw, ask,
+    AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, ChooseDeal, DirectoryLocation, Export, ExportStep,
+    FindShortLived, Freeze, FreezeToken, HolderRequest, KeptAlive, ListOpenFiles, MapChanged, Part, Release, Released,
+    Repair, ResolveDirectory, SplitPoint, Stop, Submit, Synchronize, Thaw, ask,
 };
 pub(crate) use actor::scheduler::Scheduler;
 pub(crate) use actor::{Launch, Subtree};

@@ -35,7 +35,7 @@ use crate::takeover::take_over;
 use crate::topology::TopologyCache;
 use crate::wakeups::Wakeups;
 use context::RankContext;
-use ownership_change::{OwnershipChange, merge, millis, move_subtree, split, wanted_move};
+use ownership_change::{OwnershipChange, deal, merge, millis, move_subtree, split, wanted_move};
 use takeover_limiter::{PERMIT_TIMEOUT, TakeoverLimiter};
 use warm_caches::{WarmCache, WarmCaches};
 
@@ -113,6 +113,7 @@ pub(crate) async fn run_supervisors(
         takeovers,
         warm_caches: WarmCaches::default(),
         settled_merges: Rc::default(),
+        deal_attempts: Rc::default(),
         root_owner,
     };
     let mut map = context.deps.map.clone();
@@ -145,6 +146,7 @@ pub(crate) async fn run_supervisors(
             }
             context.warm_caches.forget_missed(&current, &context.deps);
             context.registry.imports.forget_missed(&current, context.deps.rank);
+            context.registry.dealt_files.forget_missed(&current, context.deps.rank);
         } else if supervisors.is_empty() {
             return;
         }
@@ -291,6 +293,8 @@ impl SubtreeSupervisor {
         let imported = registry.imports.take(own.subtree, &map);
         let own_cache = self.warm.take().filter(|warm| warm.epoch == own.epoch);
         let (warm, open_files) = own_cache.map(|warm| (warm.namespace, Some(warm.open_files))).or(imported).unzip();
+        let dealt_files = || registry.dealt_files.take(map.subtrees.get(&own.subtree)?, deps.rank);
+        let open_files = open_files.flatten().or_else(dealt_files);
         tracing::info!(
             subtree = %own.subtree, epoch = %own.epoch, shards = opened.shards, warm = warm.is_some(),
             fences_ms = millis(opened.timings.fences), reading_ms = millis(opened.timings.reading),
@@ -298,7 +302,7 @@ impl SubtreeSupervisor {
         );
         let (control, commands) = mpsc::channel(MAX_PENDING_COMMANDS);
         // The takeover knew the sessions of this map (R19). Newer maps follow at once, and this one is freed then.
-        let launch = Launch { own, map, opened, warm, open_files: open_files.flatten(), control: control.clone() };
+        let launch = Launch { own, map, opened, warm, open_files, control: control.clone() };
         let (address, ended) = Subtree::launch(Rc::clone(&self.context.actors), launch);
         registry.serve(own.subtree, Some(SubtreeHandle { address: address.clone(), control }));
         let ended = self.supervise(own, &address, ended, commands).await;
@@ -361,12 +365,17 @@ impl SubtreeSupervisor {
                     self.warm = warm;
                 }
                 Some(command) = commands.recv() => match command {
-                    SubtreeCommand::Split { reply, .. } | SubtreeCommand::Merge(reply) if running.is_some() => {
+                    SubtreeCommand::Split { reply, .. } | SubtreeCommand::Deal(_, reply) | SubtreeCommand::Merge(reply)
+                        if running.is_some() =>
+                    {
                         let _ = reply.send(Err(busy(self.subtree)));
                     }
                     SubtreeCommand::Split { target, automatic, reply } => {
                         let split = |change| split(change, target, automatic, reply);
                         running = Some(self.begin_change(own, address, split));
+                    }
+                    SubtreeCommand::Deal(directories, reply) => {
+                        running = Some(self.begin_change(own, address, |change| deal(change, directories, reply)));
                     }
                     SubtreeCommand::Merge(reply) => {
                         running = Some(self.begin_change(own, address, |change| merge(change, reply)));

@@ -14,7 +14,7 @@ const MAX_PARALLEL_MOVES: usize = 4;
 const MOVE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time after which a requested move counts as refused, if the map does not show it.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time after a decision's last move at which its effect is measured. The clients have their leases again by then.
+/// Time after a decision's last move or deal at which its effect is measured. The clients have their leases again by then.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// Largest number of decisions that are remembered.
 const MAX_DECISIONS: usize = 256;
@@ -37,10 +37,10 @@ struct Report {
     load: Load,
 }
 
-/// Splits and merges that a rank is asked for in the answer to its next heartbeat.
+/// Deals and merges that a rank is asked for in the answer to its next heartbeat.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Hints {
-    pub(crate) splits: Vec<mon::SplitRequest>,
+    pub(crate) deals: Vec<mon::Deal>,
     pub(crate) merges: Vec<u64>,
 }
 
@@ -53,6 +53,8 @@ struct DecisionEntry {
     times: u32,
     /// The move ids of the moves that this decision has started.
     started_moves: BTreeMap<SubtreeId, u64>,
+    /// The directories of the deals that are done.
+    splits: Vec<mon::SplitRequest>,
     /// The boottime at which the effect is measured, if the decision is being carried out.
     measure_at: Option<Duration>,
 }
@@ -95,12 +97,6 @@ fn bounded(mut load: mon::RankLoad) -> mon::RankLoad {
     load
 }
 
-fn add_once<T: PartialEq>(hints: &mut Vec<T>, hint: T) {
-    if !hints.contains(&hint) {
-        hints.push(hint);
-    }
-}
-
 fn interval(map: &ClusterMap) -> Duration {
     Duration::from_millis(map.setting_u64(settings::BALANCER_INTERVAL_MILLIS))
 }
@@ -135,8 +131,8 @@ impl Balancer {
     /// Returns true if a rank should ask its clients for short logs (R71).
     pub(crate) fn wants_short_logs(&self, rank: Rank, now: Duration, map: &ClusterMap) -> bool {
         let oldest = oldest_recent_report(now, map);
-        let busy = |rank| self.reports.get(&rank).filter(|report| report.at >= oldest).map(|report| report.load.busy);
-        balancer::wants_short_logs(map, &Policy::of(map), rank, busy)
+        let load_of = |rank| self.reports.get(&rank).filter(|report| report.at >= oldest).map(|report| &report.load);
+        balancer::wants_short_logs(map, &Policy::of(map), &self.history, rank, load_of)
     }
 
     /// Chooses new owners for the subtrees of a rank that is down.
@@ -216,7 +212,7 @@ impl Balancer {
         if wanted.is_empty() {
             return;
         }
-        decision.splits.clear();
+        decision.merges.clear();
         self.queue.retain(|queued| !wanted.iter().any(|one| one.subtree == queued.subtree));
         for one in wanted.into_iter().rev() {
             self.queue.push_front(one);
@@ -224,7 +220,7 @@ impl Balancer {
         self.record(wall, map.epoch, decision);
     }
 
-    /// Plans moves, splits and merges.
+    /// Plans moves, deals and merges.
     fn run_round(&mut self, now: Duration, wall: i64, map: &ClusterMap) {
         if map.ranks.is_empty() {
             return;
@@ -238,29 +234,59 @@ impl Balancer {
         }
         // A hint stays until the next heartbeat, which may come some rounds later.
         self.hints.retain(|rank, _| policy.mode == Mode::Auto && map.ranks.get(rank).is_some_and(|rank| rank.up));
-        for split in decision.splits.iter().filter(|split| split.cause.is_allowed(policy.mode)) {
-            if let Some(subtree) = map.subtrees.get(&split.subtree) {
-                let request = mon::SplitRequest { subtree: split.subtree.0, dir: split.dir.0 };
-                add_once(&mut self.hints.entry(subtree.owner).or_default().splits, request);
-            }
+        if policy.mode == Mode::Auto {
+            self.add_hints(&decision, map);
         }
-        for id in decision.merges.iter().filter(|_| policy.mode == Mode::Auto) {
-            if let Some(subtree) = map.subtrees.get(id) {
-                add_once(&mut self.hints.entry(subtree.owner).or_default().merges, id.0);
-            }
-        }
-        let has_splits = decision.splits.iter().any(|split| split.to.is_some() && split.cause.is_allowed(policy.mode));
         self.record(wall, map.epoch, decision);
-        if has_splits && let Some(entry) = self.decisions.back_mut().filter(|entry| entry.times == 1) {
-            entry.measure_at = Some(now + SETTLE_TIME);
+    }
+
+    fn add_hints(&mut self, decision: &Decision, map: &ClusterMap) {
+        for deal in &decision.deals {
+            let deals = &mut self.hints.entry(Rank(deal.from)).or_default().deals;
+            deals.retain(|earlier| earlier.subtree != deal.subtree);
+            deals.push(deal.clone());
         }
+        for (id, subtree) in decision.merges.iter().filter_map(|id| Some((id, map.subtrees.get(id)?))) {
+            let merges = &mut self.hints.entry(subtree.owner).or_default().merges;
+            merges.retain(|earlier| *earlier != id.0);
+            merges.push(id.0);
+        }
+    }
+
+    /// Counts a transaction that the map has committed.
+    pub(crate) fn on_transaction(&mut self, participants: &[mon::TransactionParticipant]) {
+        self.history.count_transaction(&Vec::from_iter(participants.iter().map(|one| SubtreeId(one.subtree))));
+    }
+
+    /// Adds the directories of a deal to the decision that has caused it. `first` is the first new subtree in `map`.
+    pub(crate) fn on_dealt(
+        &mut self,
+        dealt: &mon::DealSubtreeRequest,
+        first: SubtreeId,
+        now: Duration,
+        map: &ClusterMap,
+    ) {
+        let Some(split) = dealt.directories.first().and_then(|first| first.split.as_ref()) else { return };
+        let is_cause = |deal: &mon::Deal| (deal.subtree, deal.epoch) == (split.parent, split.parent_epoch);
+        let mut newest_first = self.decisions.iter_mut().rev();
+        let Some(entry) = newest_first.find(|entry| entry.decision.deals.iter().any(is_cause)) else { return };
+        let deal = entry.decision.deals.iter_mut().find(|deal| is_cause(deal) && deal.pieces.is_empty());
+        let Some(deal) = deal else { return };
+        for (directory, id) in dealt.directories.iter().zip((first.0..).map(SubtreeId)) {
+            let Some(subtree) = map.subtrees.get(&id) else { continue };
+            let path = crate::observer::short_text(map.path_of(id));
+            deal.pieces.push(mon::Piece { subtree: id.0, path, rank: subtree.owner.0, permille: directory.permille });
+            entry.splits.push(mon::SplitRequest { subtree: split.parent, dir: subtree.root.0 });
+        }
+        entry.measure_at = Some(now + SETTLE_TIME);
     }
 
     /// Remembers a decision.
     fn record(&mut self, at: i64, epoch: Epoch, decision: Decision) {
-        let has_changes = !(decision.moves.is_empty() && decision.splits.is_empty() && decision.merges.is_empty());
+        let has_changes = !(decision.moves.is_empty() && decision.deals.is_empty() && decision.merges.is_empty());
         if has_changes {
-            tracing::info!(reason = decision.reason, moves = decision.moves.len(), "the balancer decided");
+            let (moves, deals) = (decision.moves.len(), decision.deals.len());
+            tracing::info!(reason = decision.reason, moves, deals, "the balancer decided");
         }
         if let Some(last) = self.decisions.back_mut()
             && last.decision.is_like(&decision)
@@ -279,6 +305,7 @@ impl Balancer {
             decision,
             times: 1,
             started_moves: BTreeMap::new(),
+            splits: Vec::new(),
             measure_at: None,
         });
     }
@@ -357,6 +384,7 @@ impl Balancer {
         let told = newest.map(|one| {
             let mut decision = one.decision.to_proto(one.at, one.epoch, one.times);
             decision.last_at = one.last_at;
+            decision.splits.clone_from(&one.splits);
             for planned in &mut decision.moves {
                 planned.move_id = one.started_moves.get(&SubtreeId(planned.subtree)).copied().unwrap_or_default();
             }

@@ -1,6 +1,8 @@
 //! `pando balancer log`. JSON: `at_ns`, `map_epoch`, `reason`, `times` (number of identical decisions in a row),
 //! `last_at_ns` (time of the last one; `ranks` are its figures), `moves` (with `subtree`, `from`, `to`, `reason`, and
-//! `move_id`, which is 0 if no move has begun), `splits` (with `subtree` and `dir`, an inode number), `merges`
+//! `move_id`, which is 0 if no move has begun), `deals` (with `subtree`, `epoch`, `from`, the wanted `shares` with `rank`
+//! and `permille`, and the dealt `pieces` with `subtree`, `path`, `rank` and `permille`), `splits` (the same pieces, with
+//! the divided `subtree` and `dir`, an inode number), `merges`
 //! (subtrees), `ranks` (with `rank`, `busy_permille`, `ops_per_s`, `subtrees`), `gain` (null, or with `rank`,
 //! `busy_before_permille`, `busy_predicted_permille`, `busy_realized_permille`, `ops_per_s_before`,
 //! `ops_per_s_realized`).
@@ -8,7 +10,7 @@
 //! `pando balancer off|manual|auto`. JSON: `mode`, `map_epoch`.
 
 use pando_cluster_map::settings;
-use pando_proto::{Ino, Rank, SubtreeId, mon};
+use pando_proto::{Rank, SubtreeId, mon};
 use serde_json::{Value, json};
 
 use crate::args::BalancerCommand;
@@ -50,6 +52,7 @@ pub fn fields(decision: &mon::Decision) -> Value {
         "times": decision.times,
         "last_at_ns": decision.last_at,
         "moves": decision.moves,
+        "deals": decision.deals,
         "splits": decision.splits,
         "merges": decision.merges,
         "ranks": decision.ranks,
@@ -74,17 +77,33 @@ pub fn lines(decision: &mon::Decision) -> Vec<String> {
         let (subtree, from, to) = (SubtreeId(planned.subtree), Rank(planned.from), Rank(planned.to));
         lines.push(format!("    move {subtree} from {from} to {to}: {}", planned.reason));
     }
-    for split in &decision.splits {
-        lines.push(format!("    split directory {} off {}", Ino(split.dir), SubtreeId(split.subtree)));
-    }
+    lines.extend(decision.deals.iter().flat_map(deal_lines));
     lines.extend(decision.merges.iter().map(|merged| format!("    merge {} into its parent", SubtreeId(*merged))));
     if let Some(gain) = decision.gain {
         let [before, predicted] = [gain.busy_before_permille, gain.busy_predicted_permille].map(output::share_text);
         let realized = gain.busy_realized_permille.map_or_else(|| "not measured".to_owned(), output::share_text);
+        let rates = gain.ops_per_s_realized.map(|after| {
+            format!("; all ranks did {:.0} operations/s before, and {after:.0} after", gain.ops_per_s_before)
+        });
         lines.push(format!(
-            "    gain: {} was {before} busy; predicted {predicted}, realized {realized}",
-            Rank(gain.rank)
+            "    gain: {} was {before} busy; predicted {predicted}, realized {realized}{}",
+            Rank(gain.rank),
+            rates.unwrap_or_default()
         ));
     }
     lines
+}
+
+/// Returns a heading, and a line for each rank with its share and its directories.
+fn deal_lines(deal: &mon::Deal) -> Vec<String> {
+    let state = if deal.pieces.is_empty() { " (not done)" } else { "" };
+    let heading = format!("    deal {} of {}{state}", SubtreeId(deal.subtree), Rank(deal.from));
+    let line = |share: &mon::Share| {
+        let pieces = deal.pieces.iter().filter(|piece| piece.rank == share.rank);
+        let wanted = format!("      {} to {}", output::share_text(share.permille), Rank(share.rank));
+        let paths: Vec<&str> = pieces.clone().map(|piece| piece.path.as_str()).collect();
+        let got = output::share_text(pieces.map(|piece| piece.permille).sum());
+        if paths.is_empty() { wanted } else { format!("{wanted}, which got {got}: {}", paths.join(", ")) }
+    };
+    std::iter::once(heading).chain(deal.shares.iter().map(line)).collect()
 }

@@ -13,6 +13,14 @@ fn a_decision_is_shown_with_its_figures() {
         reason: "mds.0 is saturated".into(),
         moves: vec![mon::PlannedMove { subtree: 7, from: 0, to: 1, reason: "halves it".into(), move_id: 0 }],
         splits: vec![mon::SplitRequest { subtree: 1, dir: 99 }],
+        deals: vec![mon::Deal {
+            subtree: 1,
+            shares: vec![mon::Share { rank: 1, permille: 330 }, mon::Share { rank: 2, permille: 10 }],
+            pieces: ["/a", "/b/c"]
+                .map(|path| mon::Piece { subtree: 8, path: path.into(), rank: 1, permille: 150 })
+                .into(),
+            ..mon::Deal::default()
+        }],
         merges: vec![4],
         ranks: vec![mon::RankFigure { rank: 0, busy_permille: 955, ops_per_s: 1234.4, subtrees: 2 }],
         times: 3,
@@ -26,7 +34,15 @@ fn a_decision_is_shown_with_its_figures() {
     );
     assert_eq!(lines[1], "    mds.0: 96 % busy, 1234 operations/s, 2 subtrees");
     assert_eq!(lines[2], "    move subtree.7 from mds.0 to mds.1: halves it");
-    assert_eq!(lines[3..], ["    split directory 99 off subtree.1", "    merge subtree.4 into its parent"]);
+    assert_eq!(
+        lines[3..],
+        [
+            "    deal subtree.1 of mds.0",
+            "      33 % to mds.1, which got 30 %: /a, /b/c",
+            "      1 % to mds.2",
+            "    merge subtree.4 into its parent"
+        ]
+    );
     assert_eq!(fields(&decision)["splits"][0]["dir"], 99);
 }
 

@@ -65,7 +65,9 @@ impl Subtrees {
         let mut subtree = subtree_of(&self.0, &target);
         for _ in 0..MAX_CROSSINGS {
             let handle = self.0.served(subtree).ok_or_else(|| not_here(&self.0, subtree, &target))?;
-            match ask(&handle.address, |reply| ResolveDirectory { target: target.clone(), reply }).await?? {
+            match ask(&handle.address, |reply| ResolveDirectory { target: target.clone(), others: None, reply })
+                .await??
+            {
                 DirectoryLocation::Elsewhere(crossing) => {
                     subtree = SubtreeId(crossing.subtree);
                     target = Target { base: crossing.base, path: crossing.path };
@@ -93,6 +95,15 @@ impl Subtrees {
         let taken = async {
             while let Some(frame) = frames.message().await.map_err(|status| Error::from_tonic(&status))? {
                 let subtree = SubtreeId(frame.subtree);
+                if let Some(root) = frame.dealt {
+                    let is_meant = root.incarnation == self.0.incarnation;
+                    is_meant.ok_or_else(|| {
+                        Error::new(Reason::StaleEpoch, "the deal is for another process of this rank")
+                    })?;
+                    self.0.dealt_files.put(subtree, Epoch(frame.epoch), root, frame.open_files.unwrap_or_default());
+                    items += 1;
+                    continue;
+                }
                 source = Some((subtree, frame.move_id));
                 let map = self.map_with_move(subtree, frame.move_id).await;
                 items += frame.items.len() as u64;

@@ -51,8 +51,9 @@ use self::jobs::Jobs;
 use self::load_report::LoadReport;
 use self::map_view::MapView;
 use self::messages::{
-    AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, Event, Export, Freeze, HolderRequest, KeptAlive,
-    ListOpenFiles, MapChanged, Release, Repair, ResolveDirectory, Stop, Submit, Synchronize, Thaw,
+    AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, ChooseDeal, Event, Export, FindShortLived, Freeze,
+    HolderRequest, KeptAlive, ListOpenFiles, MapChanged, Release, Repair, ResolveDirectory, Stop, Submit, Synchronize,
+    Thaw,
 };
 use self::replies::Replies;
 use self::scheduler::Registration;
@@ -187,6 +188,7 @@ impl Subtree {
         let budget = deps.memory.budget();
         let mut namespace = warm.unwrap_or_else(|| Namespace::new(own.namespace_config(&map, budget)));
         namespace.set_budget(budget);
+        namespace.age_traffic(deps.clock.wall_nanos());
         for record in &opened.transactions {
             namespace.lock(record);
         }
@@ -320,6 +322,11 @@ handlers!(subtree,
     ListOpenFiles: ListOpenFiles(reply) => reply.send(subtree.open_files()),
     Release: release => subtree.release_cache(release),
     ResolveDirectory: search => subtree.resolve_directory(search),
+    ChooseDeal: ChooseDeal(shares, reply) => reply.send(subtree.choose_deal(&shares)),
+    FindShortLived: FindShortLived(dirs, reply) => {
+        subtree.namespace.age_traffic(subtree.deps.clock.wall_nanos());
+        reply.send(subtree.namespace.short_lived(&dirs))
+    },
     Export: Export(step, reply) => reply.send(subtree.cache_copy.next_part(step, &mut subtree.namespace)),
     // The turn that follows each message evicts what is over budget.
     CheckBudget: _ => subtree,

@@ -25,6 +25,8 @@ pub(crate) struct RankContext {
     pub warm_caches: WarmCaches,
     /// Merged subtrees of which a takeover has found no records. The next merge reports them to the map (R10).
     pub settled_merges: Rc<RefCell<BTreeSet<SubtreeId>>>,
+    /// The number of deals that this process has prepared.
+    pub deal_attempts: Rc<std::cell::Cell<u64>>,
     /// The user and the group that get `/` if this rank creates it.
     pub root_owner: (u32, u32),
 }

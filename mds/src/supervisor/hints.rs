@@ -1,32 +1,28 @@
-//! Splits and merges that the balancer asks for. They run one after the other.
+//! Deals and merges that the balancer asks for. Deals run at once, and merges one after the other.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_proto::mds::Target;
-use pando_proto::mon::SplitRequest;
-use pando_proto::{Epoch, Error, Reason, SubtreeId};
+use futures_util::StreamExt as _;
+use futures_util::future::{Fuse, FusedFuture as _, FutureExt as _};
+use futures_util::stream::FuturesUnordered;
+use pando_proto::mon::Deal;
+use pando_proto::{Epoch, Error, Rank, Reason, SubtreeId};
 use pando_rpc::Retry;
 use tokio::sync::mpsc;
 
-use crate::command::{CommandReply, SubtreeCommand, run_command};
+use crate::command::{CommandReply, Dealt, SubtreeCommand, run_command};
 use crate::registry::SubtreeRegistry;
 use crate::results::not_served;
+use crate::subtree::{ChooseDeal, ask};
 
 /// Delay before a command is repeated because the subtree is busy or is being opened.
 const HINT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Time for which a split is repeated.
-const HINT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Hints that may wait.
-const MAX_PENDING_HINTS: usize = 256;
-
-/// A change that the balancer suggests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Hint {
-    Split(SubtreeId, u64),
-    Merge(SubtreeId),
-}
+/// Time for which a merge is repeated. The merge before it may have closed the same parent.
+const MERGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Merges that may wait.
+const MAX_PENDING_MERGES: usize = 256;
 
 /// Sends a command to the supervisor of a subtree of this rank. Repeats the command while the supervisor is busy: it
 /// runs one change at a time, and the subtree is opened again after each.
@@ -58,46 +54,50 @@ async fn request_once(
     run_command(&handle.control, command).await
 }
 
-/// Runs the splits and merges that the balancer asks for, until the rank stops.
-pub(crate) async fn run_hints(
-    registry: Arc<SubtreeRegistry>,
-    hints: mpsc::UnboundedReceiver<(Vec<SplitRequest>, Vec<u64>)>,
-) {
+/// Runs the deals and merges that the balancer asks for, until the rank stops.
+pub(crate) async fn run_hints(registry: Arc<SubtreeRegistry>, hints: mpsc::UnboundedReceiver<(Vec<Deal>, Vec<u64>)>) {
     registry.shutdown.run_until_stopped(run_all(&registry, hints)).await;
 }
 
-async fn run_all(registry: &SubtreeRegistry, mut hints: mpsc::UnboundedReceiver<(Vec<SplitRequest>, Vec<u64>)>) {
-    let (mut queue, mut queued) = (VecDeque::new(), BTreeSet::new());
+async fn run_all(registry: &SubtreeRegistry, mut hints: mpsc::UnboundedReceiver<(Vec<Deal>, Vec<u64>)>) {
+    let (mut deals, mut merges) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut merging = std::pin::pin!(Fuse::terminated());
     loop {
-        // The balancer repeats a hint until the change has happened, so waiting hints are compared.
-        let next = if queue.is_empty() { hints.recv().await } else { hints.try_recv().ok() };
-        if let Some((splits, merges)) = next {
-            let splits = splits.into_iter().map(|split| Hint::Split(SubtreeId(split.subtree), split.dir));
-            let merges = merges.into_iter().map(|id| Hint::Merge(SubtreeId(id)));
-            for hint in splits.chain(merges) {
-                if queue.len() < MAX_PENDING_HINTS && queued.insert(hint) {
-                    queue.push_back(hint);
-                }
-            }
-            continue;
+        if merging.is_terminated()
+            && let Some(subtree) = merges.pop_first()
+        {
+            merging.set(request_with_retry(registry, subtree, MERGE_TIMEOUT, SubtreeCommand::Merge).fuse());
         }
-        let Some(hint) = queue.pop_front() else { return };
-        queued.remove(&hint);
-        run_hint(registry, hint).await;
+        let outcome = tokio::select! {
+            biased;
+            Some(outcome) = deals.next() => outcome,
+            outcome = &mut merging => outcome,
+            next = hints.recv() => {
+                let Some((new_deals, new_merges)) = next else { return };
+                deals.extend(new_deals.into_iter().map(|deal| run_deal(registry, deal)));
+                merges.extend(new_merges.into_iter().map(SubtreeId).take(MAX_PENDING_MERGES.saturating_sub(merges.len())));
+                continue;
+            }
+        };
+        // The balancer repeats a hint if the change is still useful.
+        if let Err(error) = outcome {
+            tracing::info!(%error, "a change that the balancer asked for was refused");
+        }
     }
 }
 
-async fn run_hint(registry: &SubtreeRegistry, hint: Hint) {
-    let outcome = match hint {
-        Hint::Split(subtree, dir) => {
-            let target = Target { base: dir, ..Target::default() };
-            let split = |reply| SubtreeCommand::Split { target: target.clone(), automatic: true, reply };
-            request_with_retry(registry, subtree, HINT_TIMEOUT, split).await
-        }
-        // The balancer repeats the hint if the merge is still useful.
-        Hint::Merge(subtree) => request_with_retry(registry, subtree, Duration::ZERO, SubtreeCommand::Merge).await,
-    };
-    if let Err(error) = outcome {
-        tracing::info!(?hint, %error, "a change that the balancer asked for was refused");
-    }
+/// Lets the actor choose the directories for the shares, and deals them.
+async fn run_deal(registry: &SubtreeRegistry, deal: Deal) -> Result<(SubtreeId, Epoch), Error> {
+    let subtree = SubtreeId(deal.subtree);
+    let is_current = registry.map.current().subtrees.get(&subtree).is_some_and(|it| it.epoch.0 == deal.epoch);
+    is_current.ok_or_else(not_served)?;
+    let handle = registry.served(subtree).ok_or_else(not_served)?;
+    let shares = deal.shares.iter().map(|share| f64::from(share.permille) / 1000.0).collect();
+    let pieces = ask(&handle.address, |reply| ChooseDeal(shares, reply)).await?;
+    let dealt = pieces.into_iter().map(|piece| Dealt {
+        target: piece.target,
+        to: piece.share.map_or(registry.rank, |share| Rank(deal.shares[share].rank)),
+        permille: (piece.load * 1000.0).round() as u32,
+    });
+    run_command(&handle.control, |reply| SubtreeCommand::Deal(dealt.collect(), reply)).await
 }

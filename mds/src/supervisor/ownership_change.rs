@@ -1,6 +1,6 @@
-//! Splits, merges and moves of a subtree that this rank serves (R11, R12).
+//! Splits, deals, merges and moves of a subtree that this rank serves (R11, R12).
 //!
-//! All three have the same steps: the actor is frozen and drained; one compare-and-set in the map decides; the owner
+//! All have the same steps: the actor is frozen and drained; one compare-and-set in the map decides; the owner
 //! that the map then names opens the subtree under its next epoch. A proposal without an answer is repeated until the
 //! answer is definite. Nothing is served until then.
 //!
@@ -9,30 +9,27 @@
 //! moving. So, if an earlier attempt had no answer, a command first ends the epoch of the subtree
 //! ([`OwnershipChange::propose_fenced`], R11).
 
+mod deal;
 mod merge;
 mod move_subtree;
+mod split;
 
 use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use actix::Addr;
-use pando_cluster_map::subtree_limit::full_map_error;
-use pando_proto::mds::{OpenFiles, OpenHandle, Target};
-use pando_proto::mon::SplitSubtreeRequest;
-use pando_proto::{Epoch, Error, Ino, Reason, SubtreeId};
+use pando_proto::{Epoch, Error, Reason};
 use pando_rpc::Retry;
 
 use super::context::RankContext;
-use super::warm_caches::WarmCache;
 use crate::backends::Io;
-use crate::command::CommandReply;
 use crate::ownership::Ownership;
-use crate::subtree::{
-    DirectoryLocation, Freeze, FreezeToken, Release, Released, ResolveDirectory, SplitPoint, Subtree, Thaw, ask,
-};
+use crate::subtree::{Freeze, FreezeToken, Subtree, Thaw, ask};
+pub(super) use deal::deal;
 pub(super) use merge::merge;
 pub(super) use move_subtree::{millis, move_subtree, wanted_move};
+pub(super) use split::split;
 
 /// Longest wait for the commits in flight.
 /// The time includes that of a silent client's exclusive leases (R40).
@@ -176,16 +173,6 @@ impl Drop for FreezeGuard {
 }
 
 impl OwnershipChange {
-    async fn resolve_directory(&self, target: &Target) -> Result<SplitPoint, Error> {
-        match ask(&self.address, |reply| ResolveDirectory { target: target.clone(), reply }).await?? {
-            DirectoryLocation::Here(split_point) => Ok(split_point),
-            DirectoryLocation::Elsewhere(crossing) => {
-                let message = format!("the directory is in {} by now: try again", crossing.subtree);
-                Err(Error::new(Reason::NotOwner, message))
-            }
-        }
-    }
-
     async fn await_map(&self, epoch: Epoch) {
         // After a timeout the supervisor continues with an older map. That is safe; the wait only saves a round.
         let _ = self.context.deps.map.wait_for(epoch, MAP_WAIT).await;
@@ -227,100 +214,4 @@ impl OwnershipChange {
             (Err(error), None) => Err(ChangeRefused { error, state_after: StateAfterRefusal::Gone }),
         }
     }
-
-    /// Splits `target` off. Returns the new subtree, the epoch of the map, and the cache of the remaining subtree.
-    async fn split(&self, target: &Target, automatic: bool) -> Result<(SubtreeId, Epoch, Option<WarmCache>), Error> {
-        // The first lookup rejects wrong targets before the freeze, and loads the records that the second lookup
-        // needs.
-        let map = self.context.deps.map.current();
-        if map.is_full() {
-            return Err(full_map_error(&map));
-        }
-        self.resolve_directory(target).await?;
-        let guard = FreezeGuard::new(&self.address, false).await?;
-        let split_point = self.resolve_directory(target).await?;
-        guard.commit_freeze();
-        match self.propose_split(&split_point, automatic).await {
-            Ok((child, epoch)) => Ok((child, epoch, self.split_cache(&split_point, child, epoch).await)),
-            Err(ChangeRefused { error, state_after }) => {
-                self.committing.set(false);
-                if state_after == StateAfterRefusal::Unchanged {
-                    guard.thaw();
-                }
-                Err(error)
-            }
-        }
-    }
-
-    async fn propose_split(
-        &self,
-        split_point: &SplitPoint,
-        automatic: bool,
-    ) -> Result<(SubtreeId, Epoch), ChangeRefused> {
-        let request = SplitSubtreeRequest {
-            parent: self.own.subtree.0,
-            parent_epoch: self.own.epoch.0,
-            root_ino: split_point.ino.0,
-            parent_dir: split_point.parent_dir.0,
-            name: split_point.name.clone(),
-            path_hint: split_point.path_hint.clone(),
-            adopted: split_point.adopted.iter().map(|subtree| subtree.0).collect(),
-            automatic,
-        };
-        let mons = Rc::clone(&self.context.deps.backends.mons);
-        self.context.warm_caches.expect_split(split_point.ino);
-        self.committing.set(true);
-        let decided = self.propose_fenced(|| mons.split(request.clone())).await;
-        if decided.is_err() {
-            self.context.warm_caches.put(split_point.ino, None);
-        }
-        decided
-    }
-
-    /// Divides the cache and the open files after the map has accepted the split. Returns the part of the remaining subtree.
-    async fn split_cache(&self, split_point: &SplitPoint, child: SubtreeId, epoch: Epoch) -> Option<WarmCache> {
-        self.await_map(epoch).await;
-        let Ok(Released { namespace: mut whole, mut open_files, .. }) = ask(&self.address, Release).await else {
-            self.context.warm_caches.put(split_point.ino, None);
-            return None;
-        };
-        let map = self.context.deps.map.current();
-        let own = Ownership { subtree: child, epoch: Epoch(1), root: split_point.ino };
-        let mut splitting =
-            whole.begin_split(split_point.ino, own.namespace_config(&map, self.context.actors.memory.budget()));
-        while whole.split_slice(&mut splitting, NODES_PER_SLICE) {
-            tokio::task::yield_now().await;
-        }
-        let mut child_cache = whole.finish_split(splitting);
-        child_cache.begin_epoch();
-        whole.begin_epoch();
-        let is_below = |handle: &mut OpenHandle| split_point.open_inodes.contains(&Ino(handle.ino));
-        let handles = open_files.handles.extract_if(.., is_below).collect();
-        // A session whose open files are not all known may have some in either subtree.
-        let (unknown_sessions, silent_sessions) =
-            (open_files.unknown_sessions.clone(), open_files.silent_sessions.clone());
-        let of_child = OpenFiles { handles, unknown_sessions, silent_sessions };
-        let warm = WarmCache { epoch: own.epoch, namespace: child_cache, open_files: of_child };
-        self.context.warm_caches.put(split_point.ino, Some((child, warm)));
-        // R11: the split has raised the epoch by one. If the epoch is higher by now, the cache is not used.
-        Some(WarmCache { epoch: Epoch(self.own.epoch.0 + 1), namespace: whole, open_files })
-    }
-}
-
-/// Splits a directory off, and sends the result to the requester. Returns the cache of the remaining subtree.
-pub(crate) async fn split(
-    change: OwnershipChange,
-    target: Target,
-    automatic: bool,
-    reply: CommandReply,
-) -> Option<WarmCache> {
-    let (result, warm) = match change.split(&target, automatic).await {
-        Ok((child, epoch, warm)) => (Ok((child, epoch)), warm),
-        Err(error) => (Err(error), None),
-    };
-    if let Err(error) = &result {
-        tracing::info!(subtree = %change.own.subtree, %error, "a split was refused");
-    }
-    let _ = reply.send(result);
-    warm
 }

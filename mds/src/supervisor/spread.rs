@@ -1,8 +1,7 @@
-//! Splits of the child directories of subtrees that have the `spread` flag. The balancer then distributes the new
-//! subtrees over the ranks.
+//! Deals of the child directories of subtrees that have the `spread` flag. Each goes to the rank that has the fewest.
 //!
 //! The owner of the subtree does this, because it knows the names. It checks the version of the root directory
-//! regularly, lists a changed root in slices (R27), and splits one directory off after the other.
+//! regularly, lists a changed root in slices (R27), and deals all new directories at once. Short-lived ones stay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,19 +9,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use pando_cluster_map::balancer::most_automatic_subtrees;
-use pando_cluster_map::{ClusterMap, Subtree, settings};
+use pando_cluster_map::{ClusterMap, settings};
 use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Outcome;
 use pando_proto::mds::{Caller, FileKind, Operation, ReaddirRequest, StatRequest, Target};
-use pando_proto::{Errno, Error, Ino, SubtreeId};
+use pando_proto::{Error, Ino, Rank, SubtreeId};
 use tokio::time::Instant;
 
 use super::hints::request_with_retry;
-use crate::command::SubtreeCommand;
+use crate::command::{Dealt, SubtreeCommand};
 use crate::ownership::ownership;
 use crate::registry::SubtreeRegistry;
 use crate::results::not_served;
-use crate::subtree::{Call, ask};
+use crate::subtree::{Call, FindShortLived, ask};
 
 /// Child directories of one root that become subtrees, at most.
 const MAX_CHILDREN: usize = 256;
@@ -34,13 +33,11 @@ const NAMES_PER_SLICE: u32 = 256;
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Listings take at most one part in so many of the time.
 const SCAN_DUTY_DIVISOR: u32 = 20;
-/// Delay after a failed split.
+/// Delay after a failed deal.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Delay if there are more child directories than may be split off.
 const RETRY_DELAY_AT_LIMIT: Duration = Duration::from_secs(30);
-/// After so many failures, the other directories wait for the next scan.
-const MAX_FAILURES: usize = 3;
-/// Time for which a split is repeated while the subtree is busy.
+/// Time for which a deal is repeated while the subtree is busy.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Progress of the scans of one root.
@@ -107,79 +104,59 @@ async fn split_children(registry: &SubtreeRegistry, subtree: SubtreeId, state: &
         return Ok(());
     }
     let began = Instant::now();
-    let names = list_directories(registry, subtree, root).await?;
+    let mut dirs = list_directories(registry, subtree, root).await?;
     state.next_scan = Some(Instant::now() + began.elapsed() * SCAN_DUTY_DIVISOR);
-    match split_all(registry, subtree, root, names).await {
-        SplitResult::Done => (state.split_version, state.limit_reached) = (Some(version), false),
-        SplitResult::Failed => state.next_scan = Some(Instant::now() + RETRY_DELAY),
-        SplitResult::LimitReached => {
-            if !std::mem::replace(&mut state.limit_reached, true) {
-                let message = "the subtree has more child directories than may become subtrees: the others stay in it";
-                tracing::info!(%subtree, limit = MAX_CHILDREN, message);
-            }
-            state.next_scan = Some(Instant::now() + RETRY_DELAY_AT_LIMIT);
+    let free = free_slots(&registry.map.current(), subtree);
+    if dirs.is_empty() {
+        (state.split_version, state.limit_reached) = (Some(version), false);
+    } else if free == 0 {
+        if !std::mem::replace(&mut state.limit_reached, true) {
+            let message = "the subtree has more child directories than may become subtrees: the others stay in it";
+            tracing::info!(%subtree, limit = MAX_CHILDREN, message);
+        }
+        state.next_scan = Some(Instant::now() + RETRY_DELAY_AT_LIMIT);
+    } else {
+        let handle = registry.served(subtree).ok_or_else(not_served)?;
+        let inos = dirs.iter().map(|(ino, _)| *ino).collect();
+        let short_lived = ask(&handle.address, |reply| FindShortLived(inos, reply)).await?;
+        dirs.retain(|(ino, _)| !short_lived.contains(ino));
+        let names = dirs.into_iter().map(|(_, name)| name).take(free);
+        if let Err(error) = deal(registry, subtree, root, names).await {
+            tracing::info!(%subtree, %error, "child directories were not spread; it is tried again");
+            state.next_scan = Some(Instant::now() + RETRY_DELAY);
         }
     }
     Ok(())
 }
 
-enum SplitResult {
-    Done,
-    /// Some directories were not split off.
-    Failed,
-    /// There are more directories than may become subtrees.
-    LimitReached,
-}
-
-async fn split_all(registry: &SubtreeRegistry, subtree: SubtreeId, root: Ino, names: Vec<Bytes>) -> SplitResult {
-    let (mut split, mut failed) = (0, 0);
-    let mut result = SplitResult::Done;
-    for name in names {
-        let map = registry.map.current();
-        // The flag or the owner of the subtree may have changed.
-        if failed >= MAX_FAILURES || !subtrees_to_spread(registry, &map).contains(&subtree) {
-            result = SplitResult::Failed;
-            break;
-        }
-        if free_slots(&map, subtree) == 0 {
-            result = SplitResult::LimitReached;
-            break;
-        }
-        let began = Instant::now();
-        match split_off(registry, subtree, root, &name).await {
-            Ok(()) => split += 1,
-            Err(error) => {
-                let error = error.at(&name[..]);
-                tracing::info!(%subtree, %error, "a child directory was not split off; it is tried again");
-                failed += 1;
-            }
-        }
-        // The pause gives the clients of the subtree as much time as the split took.
-        tokio::time::sleep(began.elapsed()).await;
+/// Deals child directories of the root, each to the rank that has the fewest of them.
+async fn deal(
+    registry: &SubtreeRegistry,
+    subtree: SubtreeId,
+    root: Ino,
+    names: impl Iterator<Item = Bytes>,
+) -> Result<(), Error> {
+    let map = registry.map.current();
+    let targets = map.ranks.iter().filter(|(_, info)| info.up && !info.draining);
+    let mut counts: BTreeMap<Rank, usize> = targets.map(|(rank, _)| (*rank, 0)).collect();
+    for (_, child) in map.children(subtree).filter(|(_, child)| child.parent_dir == Some(root)) {
+        counts.entry(child.owner).and_modify(|count| *count += 1);
     }
-    if split > 0 {
-        tracing::info!(%subtree, directories = split, "child directories became subtrees, to be spread");
+    let dealt = names.map(|path| {
+        let fewest = counts.iter_mut().min_by_key(|(_, count)| **count);
+        let to = fewest.map_or(registry.rank, |(rank, count)| {
+            *count += 1;
+            *rank
+        });
+        Dealt { target: Target { base: root.0, path }, to, permille: 0 }
+    });
+    let dealt: Vec<Dealt> = dealt.collect();
+    // The flag or the owner of the subtree may have changed during the listing.
+    if dealt.is_empty() || !subtrees_to_spread(registry, &map).contains(&subtree) {
+        return Ok(());
     }
-    if failed > 0 { SplitResult::Failed } else { result }
-}
-
-async fn split_off(registry: &SubtreeRegistry, subtree: SubtreeId, root: Ino, name: &Bytes) -> Result<(), Error> {
-    let target = Target { base: root.0, path: name.clone() };
-    let split = |reply| SubtreeCommand::Split { target: target.clone(), automatic: true, reply };
-    match request_with_retry(registry, subtree, SPLIT_TIMEOUT, split).await {
-        Ok(_) => Ok(()),
-        // The directory was removed or renamed. The root has changed, and is scanned again.
-        Err(error) if matches!(error.errno, Errno::ENOENT | Errno::ENOTDIR) => Ok(()),
-        Err(error) if registry.map.current().subtrees.values().any(|other| is_at(other, root, name)) => {
-            tracing::debug!(%error, "a child directory is a subtree already");
-            Ok(())
-        }
-        Err(error) => Err(error),
-    }
-}
-
-fn is_at(subtree: &Subtree, dir: Ino, name: &Bytes) -> bool {
-    subtree.parent_dir == Some(dir) && subtree.name[..] == name[..]
+    let command = |reply| SubtreeCommand::Deal(dealt.clone(), reply);
+    request_with_retry(registry, subtree, SPLIT_TIMEOUT, command).await.map(drop)
 }
 
 /// Runs an operation of the rank itself, without a session.
@@ -205,11 +182,15 @@ fn root_target(root: Ino) -> Target {
     Target { base: root.0, ..Target::default() }
 }
 
-/// Returns the names of child directories that are no subtrees: one more than may become subtrees.
-async fn list_directories(registry: &SubtreeRegistry, subtree: SubtreeId, root: Ino) -> Result<Vec<Bytes>, Error> {
+/// Returns child directories that are no subtrees, with their names: one more than a root may have subtrees.
+async fn list_directories(
+    registry: &SubtreeRegistry,
+    subtree: SubtreeId,
+    root: Ino,
+) -> Result<Vec<(Ino, Bytes)>, Error> {
     let map = registry.map.current();
     let roots: BTreeSet<Ino> = map.subtrees.values().map(|subtree| subtree.root).collect();
-    let limit = free_slots(&map, subtree) + 1;
+    let limit = MAX_CHILDREN + 1;
     let (mut found, mut names, mut after) = (Vec::new(), 0, Bytes::new());
     while found.len() < limit && names < MAX_NAMES {
         let request = ReaddirRequest {
@@ -226,7 +207,9 @@ async fn list_directories(registry: &SubtreeRegistry, subtree: SubtreeId, root: 
         let Some(last) = slice.entries.last() else { break };
         after = last.name.clone();
         let directories = slice.entries.into_iter().filter(|entry| entry.kind() == FileKind::Directory);
-        found.extend(directories.filter(|entry| !roots.contains(&Ino(entry.ino))).map(|entry| entry.name));
+        found.extend(
+            directories.filter(|entry| !roots.contains(&Ino(entry.ino))).map(|entry| (Ino(entry.ino), entry.name)),
+        );
         if slice.end {
             break;
         }

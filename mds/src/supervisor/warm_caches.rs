@@ -63,15 +63,19 @@ impl Drop for MergeGuard {
 }
 
 impl WarmCaches {
-    /// Announces that a split of this directory is about to be proposed. [`Self::put`] must follow.
+    /// Announces that a split of this directory is about to be proposed. [`Self::end_split`] must follow.
     pub fn expect_split(&self, root: Ino) {
         self.0.expected.borrow_mut().insert(root);
     }
 
-    /// Ends the wait for a split, with the new subtree and its cache if there are any.
-    pub fn put(&self, root: Ino, cache: Option<(SubtreeId, WarmCache)>) {
+    /// Keeps the cache of a subtree that was split off.
+    pub fn put_split_off(&self, subtree: SubtreeId, cache: WarmCache) {
+        self.0.split_off.borrow_mut().insert(subtree, cache);
+    }
+
+    /// Ends the wait for a split.
+    pub fn end_split(&self, root: Ino) {
         self.0.expected.borrow_mut().remove(&root);
-        self.0.split_off.borrow_mut().extend(cache);
         self.0.changed.notify_one();
     }
 

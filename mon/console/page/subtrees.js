@@ -77,11 +77,19 @@ export class SubtreesPage {
     ];
   }
 
-  changes({ moves, splits, merges }) {
+  changes({ moves, deals, merges }) {
     const path = (id) => this.activity.subtrees.find((subtree) => subtree.id === id)?.path ?? `subtree.${id}`;
     const parts = moves.slice(0, MAX_NAMED_MOVES).map(({ subtree, to }) => `${path(subtree)} → mds.${to}`);
     if (moves.length > MAX_NAMED_MOVES) parts.push(plural(moves.length - MAX_NAMED_MOVES, "more move"));
-    if (splits.length > 0) parts.push(plural(splits.length, "split"));
+    for (const { subtree, shares, pieces } of deals) {
+      for (const { rank, permille: share } of shares) {
+        const paths = pieces.filter((piece) => piece.rank === rank).map((piece) => piece.path);
+        const named = paths.slice(0, MAX_NAMED_MOVES);
+        if (paths.length > named.length) named.push(`${paths.length - named.length} more`);
+        const list = named.length > 0 ? ` (${named.join(", ")})` : "";
+        parts.push(`${permille(share)} of ${path(subtree)} → mds.${rank}${list}`);
+      }
+    }
     if (merges.length > 0) parts.push(plural(merges.length, "merge"));
     return element("small", parts.join(", "));
   }

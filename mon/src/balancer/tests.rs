@@ -23,6 +23,7 @@ fn map(children: u64) -> ClusterMap {
         let register = RegisterRank { rank, boot_id: vec![1], address: "mds:1".into() };
         map.apply(&Command::RegisterRank(register)).unwrap();
     }
+    map.feature_level = pando_cluster_map::FEATURE_LEVEL;
     for child in 0..children {
         let split = SplitSubtree {
             parent: 1,
@@ -52,6 +53,7 @@ fn report_all(balancer: &mut Balancer, map: &ClusterMap, busy: [u32; 3], now: Du
             cached_inodes: 1,
             hot: vec![mon::HotDirectory { ino: 7000 + id, name: "hot".into(), ops_per_s: share }],
             usage: None,
+            divisible_permille: if own.len() == 1 { 900 } else { 0 },
         };
         let load = mon::RankLoad {
             busy_permille: busy,
@@ -192,15 +194,45 @@ fn queued_moves_without_a_reason_are_dropped() {
 #[test]
 fn hints_are_sent_once_to_the_owner() {
     let (map, mut balancer) = (map(0), Balancer::default());
-    for tick in 1..110u32 {
+    for tick in 1..50u32 {
         report_all(&mut balancer, &map, [1000, 0, 0], tick * SECOND / 10);
         assert_eq!(balancer.due_commands(tick * SECOND / 10, 1, &map), []);
     }
     assert_eq!(balancer.take_hints(Rank(1)), Hints::default());
-    let expected = Hints { splits: vec![mon::SplitRequest { subtree: 1, dir: 7001 }], merges: vec![] };
-    assert_eq!(balancer.take_hints(Rank(0)), expected);
+    let shares = vec![mon::Share { rank: 1, permille: 333 }, mon::Share { rank: 2, permille: 333 }];
+    let deal = mon::Deal { subtree: 1, epoch: 1, from: 0, shares, pieces: vec![] };
+    assert_eq!(balancer.take_hints(Rank(0)), Hints { deals: vec![deal], merges: vec![] });
     assert_eq!(balancer.take_hints(Rank(0)), Hints::default());
-    assert_eq!(balancer.decisions(2)[1].splits, expected.splits, "some rounds ago");
+}
+
+#[test]
+fn a_deal_is_recorded_with_its_paths_and_its_gain() {
+    let (mut map, mut balancer) = (map(0), Balancer::default());
+    let run = |balancer: &mut Balancer, map: &ClusterMap, seconds: std::ops::Range<u32>, busy| {
+        for second in seconds {
+            report_all(balancer, map, busy, second * SECOND);
+            balancer.due_commands(second * SECOND, 1, map);
+        }
+    };
+    run(&mut balancer, &map, 1..5, [1000, 0, 0]);
+    let split = mon::SplitSubtreeRequest {
+        parent: 1,
+        parent_epoch: 1,
+        root_ino: 50,
+        parent_dir: 1,
+        name: "a".into(),
+        ..Default::default()
+    };
+    let dealt = mon::DealSubtreeRequest {
+        directories: vec![mon::DealtDirectory { split: Some(split), owner: 2, permille: 300 }],
+    };
+    map.apply(&Command::DealSubtree(dealt.clone())).unwrap();
+    balancer.on_dealt(&dealt, SubtreeId(2), 5 * SECOND, &map);
+    run(&mut balancer, &map, 5..20, [600, 0, 400]);
+    let decision = balancer.decisions(0).into_iter().find(|decision| !decision.deals.is_empty()).unwrap();
+    assert_eq!(decision.deals[0].pieces, [mon::Piece { subtree: 2, path: "/a".into(), rank: 2, permille: 300 }]);
+    assert_eq!(decision.splits, [mon::SplitRequest { subtree: 1, dir: 50 }]);
+    assert_eq!(decision.gain.unwrap().busy_realized_permille, Some(600));
 }
 
 #[test]

@@ -158,6 +158,17 @@ impl Node {
             let latest = self.leading.as_mut().unwrap_or(&mut self.former_leader);
             latest.balancer.on_move_started(SubtreeId(start.subtree), Rank(start.to), move_id);
         }
+        if let Some(leader) = &mut self.leading {
+            match (command, result.value) {
+                (Command::DealSubtree(dealt), CommandValue::Subtree(first)) => {
+                    leader.balancer.on_dealt(dealt, first, self.clock.boottime(), &self.map);
+                }
+                (Command::DecideTransaction(decided), _) if decided.commit => {
+                    leader.balancer.on_transaction(&decided.participants);
+                }
+                _ => {}
+            }
+        }
         if matches!(command, Command::AddMon(_) | Command::RemoveMon(_) | Command::SetMon(_)) {
             self.connect_peers();
         }

@@ -51,7 +51,7 @@ impl Node {
         leader.reachability.report(reporter, &heartbeat.unreachable, heartbeat.arrived, &self.map);
         leader.leases.stores.insert(heartbeat.daemon, *heartbeat.store.unwrap_or_default());
         let mut wants_short_logs = false;
-        let (Hints { splits, merges }, removals) = match heartbeat.daemon {
+        let (Hints { deals, merges }, removals) = match heartbeat.daemon {
             Daemon::Osd(osd) => {
                 if let Some(disk) = heartbeat.disk {
                     leader.leases.report_disk(osd, disk);
@@ -78,7 +78,8 @@ impl Node {
         };
         let lease_millis = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
         // The lease counts only when the daemon has the map of this epoch (R13).
-        Ok(HeartbeatResponse { lease_millis, map_epoch: self.map.epoch.0, splits, merges, removals, wants_short_logs })
+        let (map_epoch, splits) = (self.map.epoch.0, Vec::new());
+        Ok(HeartbeatResponse { lease_millis, map_epoch, splits, merges, removals, wants_short_logs, deals })
     }
 
     /// Records which OSDs a client cannot reach, and for what it waits.

@@ -181,7 +181,7 @@ async fn list_decisions(visitor: Visitor) -> Answer<Vec<mon::Decision>> {
     let request = visitor.request("ListDecisions", mon::ListDecisionsRequest::default())?;
     let mut decisions = visitor.admin.list_decisions(request).await?.into_inner().decisions.into_iter();
     let latest = decisions.next();
-    let earlier = decisions.filter(|it| !(it.moves.is_empty() && it.splits.is_empty() && it.merges.is_empty()));
+    let earlier = decisions.filter(|it| !(it.moves.is_empty() && it.deals.is_empty() && it.merges.is_empty()));
     Ok(Json(latest.into_iter().chain(earlier).take(MAX_DECISIONS).collect()))
 }
 

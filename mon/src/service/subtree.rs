@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pando_cluster_map::{ClusterMap, Command, DecideTransaction, Reparent, SplitSubtree, balancer};
+use pando_cluster_map::{ClusterMap, Command, DecideTransaction, Reparent, balancer};
 use pando_proto::{Epoch, Error, Rank, Reason, SubtreeId, mon};
 use tonic::metadata::MetadataMap;
 
@@ -24,16 +24,7 @@ fn check_count(verb: &str, count: usize, what: &str, most: usize) -> Result<(), 
 
 pub(super) fn split(request: mon::SplitSubtreeRequest) -> Result<Command, Error> {
     check_count("names", request.adopted.len(), "subtrees", MAX_SUBTREES_PER_REQUEST)?;
-    Ok(Command::SplitSubtree(SplitSubtree {
-        parent: request.parent,
-        parent_epoch: request.parent_epoch,
-        root: request.root_ino,
-        parent_dir: request.parent_dir,
-        name: request.name.to_vec(),
-        path_hint: request.path_hint.to_vec(),
-        adopted: request.adopted,
-        automatic: request.automatic,
-    }))
+    Ok(Command::SplitSubtree(request.into()))
 }
 
 pub(super) fn raise_routes(request: mon::RaiseRoutesRequest) -> Result<Command, Error> {

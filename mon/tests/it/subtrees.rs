@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use pando_cluster_map::ClusterMap;
 use pando_mon_client::{Daemon, MonClient, MoveOutcome, RankReport};
 use pando_proto::ids::ROOT_SUBTREE;
-use pando_proto::mon::{RankLoad, RegisterRankRequest, SplitRequest, SplitSubtreeRequest, SubtreeLoad};
+use pando_proto::mon::{RankLoad, RegisterRankRequest, SplitSubtreeRequest, SubtreeLoad};
 use pando_proto::{Epoch, Ino, Rank, Reason, SubtreeId, mon};
 use pando_rpc::{Env, Lease};
 use pando_test_support::wait::{wait_until_async, within};
@@ -206,19 +206,14 @@ fn load_of(map: &ClusterMap, rank: Rank, wanted: &BTreeMap<u64, u32>) -> RankLoa
     let own = map.subtrees.iter().filter(|(_, subtree)| subtree.owner == rank);
     let subtree = |id: SubtreeId| {
         let dirs = wanted.iter().filter(|(dir, _)| holder(map, **dir) == id);
-        let total: u32 = dirs.clone().map(|(_, wanted)| wanted).sum();
-        let hot = dirs.filter(|_| id == ROOT_SUBTREE).map(|(dir, wanted)| mon::HotDirectory {
-            ino: *dir,
-            name: format!("d{dir}").into(),
-            ops_per_s: f64::from(*wanted),
-        });
+        let total: u32 = dirs.map(|(_, wanted)| wanted).sum();
         SubtreeLoad {
             subtree: id.0,
             ops_per_s: f64::from(total),
             busy_permille: total.min(1000),
             cached_inodes: 1,
-            hot: hot.collect(),
-            usage: None,
+            divisible_permille: if id == ROOT_SUBTREE { 900 } else { 0 },
+            ..SubtreeLoad::default()
         }
     };
     let subtrees: Vec<SubtreeLoad> = own.map(|(id, _)| subtree(*id)).collect();
@@ -233,7 +228,7 @@ impl FakeRank {
         let registered = client.register_rank(numbered(number)).await.unwrap();
         let map = Arc::new(ClusterMap::from_proto_field(registered.map.as_ref()).unwrap());
         let current = Arc::new(Mutex::new(Arc::clone(&map)));
-        let (asked, mut asks) = tokio::sync::mpsc::unbounded_channel::<SplitRequest>();
+        let (asked, mut asks) = tokio::sync::mpsc::unbounded_channel::<mon::Deal>();
         let load = {
             let (current, wanted) = (Arc::clone(&current), Arc::clone(wanted));
             Arc::new(move || RankReport {
@@ -242,13 +237,13 @@ impl FakeRank {
             })
         };
         let hints = Arc::new(move |answer: pando_proto::mon::HeartbeatResponse| {
-            for split in answer.splits {
-                let _ = asked.send(split);
+            for deal in answer.deals {
+                let _ = asked.send(deal);
             }
         });
         client.heartbeat_rank(Rank(number), registered.incarnation, Arc::clone(&lease), &env, load, hints);
         let (mut watch, client) = (client.watch(map, env.shutdown.clone()), client.clone());
-        let shutdown = env.shutdown.clone();
+        let (shutdown, wanted) = (env.shutdown.clone(), Arc::clone(wanted));
         tokio::spawn(async move {
             loop {
                 tokio::select! {
@@ -260,9 +255,13 @@ impl FakeRank {
                         }
                     }
                     Some(ask) = asks.recv() => {
-                        let map = client.get_map(Epoch(0)).await.unwrap();
-                        let epoch = map.subtrees[&SubtreeId(ask.subtree)].epoch.0;
-                        let _ = client.split_subtree(split(SubtreeId(ask.subtree), epoch, ask.dir)).await;
+                        let owners = ask.shares.iter().map(|share| share.rank).chain([ask.from]).cycle();
+                        let give = |(dir, owner): (&u64, u32)| {
+                            let split = Some(split(SubtreeId(ask.subtree), ask.epoch, *dir));
+                            mon::DealtDirectory { split, owner, permille: 0 }
+                        };
+                        let directories = wanted.keys().zip(owners).map(give).collect();
+                        let _ = client.deal_subtree(mon::DealSubtreeRequest { directories }).await;
                     }
                 }
             }
@@ -295,21 +294,18 @@ async fn the_balancer_spreads_load_also_after_a_rank_died() {
         ranks.push(FakeRank::start(&client, number, &wanted).await);
     }
     let (mut watch, _stop) = watch(&client).await;
-    // The balancer stops when another move would gain little. It plans the first moves with loads from before the
-    // splits. So one rank may have four or seven directories.
     let is_spread = |map: &ClusterMap| {
         let still = map.subtrees.values().all(|subtree| subtree.move_id == 0);
         still && (0..3).all(|rank| (480..=840).contains(&wanted_of(map, rank, &wanted)))
     };
     let map = map_when(&mut watch, is_spread).await;
-    assert!(map.subtrees.len() > 5, "hot directories were split off");
+    assert!(map.subtrees.len() > 5, "the directories were dealt");
     let loads = admin.list_loads().await.unwrap();
     assert_eq!(loads.len(), 3);
     assert!(loads.iter().all(|one| one.age_millis < 60_000 && one.load.is_some()));
     let decisions = admin.list_decisions(0).await.unwrap();
-    assert!(decisions.iter().any(|one| !one.splits.is_empty()), "{decisions:?}");
-    let moved: usize = decisions.iter().map(|one| one.moves.len()).sum();
-    assert!((3..=16).contains(&moved), "{moved}: {decisions:?}");
+    let dealt = decisions.iter().flat_map(|one| &one.deals).map(|deal| deal.pieces.len());
+    assert_eq!(dealt.sum::<usize>(), 16, "{decisions:?}");
     assert!(decisions.iter().all(|one| !one.reason.is_empty() && !one.ranks.is_empty()), "{decisions:?}");
     assert_eq!(admin.list_decisions(1).await.unwrap().len(), 1);
 
@@ -319,7 +315,6 @@ async fn the_balancer_spreads_load_also_after_a_rank_died() {
     assert!(!ranks[1].lease.is_valid());
     let (one, two) = (wanted_of(&map, 0, &wanted), wanted_of(&map, 2, &wanted));
     assert_eq!(wanted_of(&map, 1, &wanted), 0);
-    // Directories that were not split off move with their subtree, which may be the root.
     let given = map.subtrees.iter().filter(|(_, subtree)| subtree.taken_from == Some(Rank(1)));
     let heaviest = given.map(|(id, _)| wanted_in(&map, *id, &wanted)).max().unwrap();
     assert!(one.abs_diff(two) <= heaviest, "{one} {two}, and the heaviest piece {heaviest}");

@@ -13,8 +13,8 @@ use pando_proto::mds::{
 };
 use pando_proto::mon::change_snapshots_request::Change;
 use pando_proto::mon::{
-    CommitMoveRequest, DecideTransactionRequest, MergeSubtreeRequest, ReportQuotaRequest, SetInheritedLimitsRequest,
-    SplitSubtreeRequest,
+    CommitMoveRequest, DealSubtreeRequest, DecideTransactionRequest, MergeSubtreeRequest, ReportQuotaRequest,
+    SetInheritedLimitsRequest, SplitSubtreeRequest,
 };
 use pando_proto::osd::{CommitRequest, CommitResponse, RaiseFenceResponse};
 use pando_proto::{ClientId, Epoch, Ino, Rank, ShardId, SubtreeId};
@@ -108,6 +108,9 @@ impl Mons for DuplicatedMons {
     }
     fn split(&self, request: SplitSubtreeRequest) -> Io<(SubtreeId, Epoch)> {
         self.again.send(OTHERS_ONE_IN, || self.inner.split(request.clone()))
+    }
+    fn deal(&self, request: DealSubtreeRequest) -> Io<(SubtreeId, Epoch)> {
+        self.again.send(OTHERS_ONE_IN, || self.inner.deal(request.clone()))
     }
     fn merge(&self, request: MergeSubtreeRequest) -> Io<Epoch> {
         self.again.send(OTHERS_ONE_IN, || self.inner.merge(request.clone()))

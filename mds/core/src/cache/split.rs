@@ -1,6 +1,6 @@
-//! Division of a cache between a subtree and a directory that becomes a subtree (R11).
+//! Division of a cache between a subtree and directories that become subtrees (R11).
 //!
-//! Each item of all LRU lists is examined once, from the oldest to the newest. So both parts keep the order of use, and
+//! Each item of all LRU lists is examined once, from the oldest to the newest. So all parts keep the order of use, and
 //! a slice may end anywhere (R27).
 
 use pando_proto::Ino;
@@ -15,7 +15,8 @@ use crate::store::inode::is_dir;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Side {
     Stays,
-    Goes,
+    /// It goes to the new subtree with this index.
+    Goes(usize),
     /// The cache does not show where the inode belongs. It is forgotten, because a copy on the wrong side would become
     /// outdated.
     Unknown,
@@ -24,25 +25,31 @@ enum Side {
 /// Division of a cache that is under way.
 #[derive(Debug)]
 pub(crate) struct CacheSplit {
-    /// Root directories of the old and of the new subtree.
-    roots: (Ino, Ino),
     /// Nodes that were not examined yet.
     nodes: Scan,
     /// Bodies that were not examined yet.
     bodies: Scan,
-    /// Results for directories.
+    /// The new subtrees of the nodes that have gone, while their bodies are still here.
+    body_sides: FxHashMap<Ino, usize>,
+    /// The roots, and the results for directories.
     sides: FxHashMap<Ino, Side>,
 }
 
 impl Cache {
-    /// Begins to move everything below `goes` to the empty cache `other`. Everything below `stays` remains.
-    pub fn begin_split(&mut self, stays: Ino, goes: Ino, other: &mut Self) -> CacheSplit {
-        other.sequence = self.sequence;
+    /// Begins to move everything below each of `goes` to its empty cache in `others`. The rest below `stays` remains.
+    pub fn begin_split<'a>(
+        &mut self,
+        stays: Ino,
+        goes: &[Ino],
+        others: impl Iterator<Item = &'a mut Self>,
+    ) -> CacheSplit {
+        others.for_each(|other| other.sequence = self.sequence);
+        let goes = goes.iter().enumerate().map(|(index, root)| (*root, Side::Goes(index)));
         CacheSplit {
-            roots: (stays, goes),
             nodes: self.nodes.begin_scan(),
             bodies: self.bodies.begin_scan(),
-            sides: FxHashMap::default(),
+            body_sides: FxHashMap::default(),
+            sides: goes.chain([(stays, Side::Stays)]).collect(),
         }
     }
 
@@ -51,15 +58,15 @@ impl Cache {
     pub fn split_step(
         &mut self,
         split: &mut CacheSplit,
-        other: &mut Self,
+        others: &mut [&mut Self],
         max_items: usize,
         leftover: &mut Vec<InoRange>,
     ) -> bool {
         for _ in 0..max_items.max(1) {
             if let Some(ino) = self.nodes.next(&mut split.nodes) {
-                self.split_node(ino, split, other, leftover);
+                self.split_node(ino, split, others, leftover);
             } else if let Some(ino) = self.bodies.next(&mut split.bodies) {
-                self.split_body(ino, other);
+                self.split_body(ino, split, others);
             } else {
                 return false;
             }
@@ -67,24 +74,26 @@ impl Cache {
         true
     }
 
-    fn split_node(&mut self, ino: Ino, split: &mut CacheSplit, other: &mut Self, leftover: &mut Vec<InoRange>) {
+    fn split_node(&mut self, ino: Ino, split: &mut CacheSplit, others: &mut [&mut Self], leftover: &mut Vec<InoRange>) {
         match self.side(split, ino) {
             Side::Stays => {}
-            Side::Goes => other.take_node(ino, self),
+            Side::Goes(index) => {
+                others[index].take_node(ino, self);
+                if self.bodies.contains(ino) {
+                    split.body_sides.insert(ino, index);
+                }
+            }
             Side::Unknown => {
                 leftover.extend(self.remove_node(ino).map(|node| node.ino_range).filter(|run| run.next < run.end))
             }
         }
     }
 
-    fn split_body(&mut self, ino: Ino, other: &mut Self) {
-        if self.nodes.contains(ino) {
-            return;
-        }
-        if other.nodes.contains(ino) {
-            other.take_body(ino, self);
-        } else {
-            self.remove_body(ino);
+    fn split_body(&mut self, ino: Ino, split: &mut CacheSplit, others: &mut [&mut Self]) {
+        match split.body_sides.remove(&ino) {
+            Some(index) => others[index].take_body(ino, self),
+            None if self.nodes.contains(ino) => {}
+            None => self.remove_body(ino),
         }
     }
 
@@ -110,14 +119,8 @@ impl Cache {
     /// Follows the parent directories to one of the roots. The results for directories are stored, because moved
     /// directories are no longer here.
     fn side(&self, split: &mut CacheSplit, ino: Ino) -> Side {
-        let (mut at, mut passed, (stays, goes)) = (ino, Vec::new(), split.roots);
+        let (mut at, mut passed) = (ino, Vec::new());
         let side = loop {
-            if at == goes {
-                break Side::Goes;
-            }
-            if at == stays {
-                break Side::Stays;
-            }
             if let Some(side) = split.sides.get(&at) {
                 break *side;
             }

@@ -52,6 +52,10 @@ impl Namespace {
         }
         view.ns.cache.counters += view.lookups;
         view.forget_foreign();
+        if let Ok((_, Grant { lease: Some(lease), .. })) = &grant {
+            view.ns.heat.current = Ino(lease.dir);
+            view.ns.heat.count(&view.ns.cache, view.ns.config.root, ctx);
+        }
         match grant.unwrap_or_default() {
             (files, Grant { lease: Some(lease), .. }) if !files.is_empty() => Offer::InUse(Ino(lease.dir), files),
             (_, grant) => Offer::Ready(grant, view.reads),

@@ -35,6 +35,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &LinkRequest) -> OpResult<LinkRe
         return Err(Errno::EEXIST.into());
     }
     let linked = add_name(view, who, &entry, ino, &inode)?;
+    view.ns.heat.traffic.note_tie([Ino(inode.parent), entry.dir]);
     let attr = attr(ino, &linked);
     view.put_inode(ino, Arc::new(linked));
     Ok(LinkResponse { attr: Some(attr) })

@@ -19,6 +19,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &MkdirRequest) -> OpResult<Mkdir
     let mode = NewMode { mode: request.mode & !(S_ISUID | S_ISGID), umask: request.umask };
     let (ino, inode) = create_inode(view, who, &entry, FileKind::Directory, mode)?;
     let attr = attr(ino, &inode);
+    view.ns.heat.traffic.note_new_directory(ino, view.ctx.client, inode.birth_time);
     view.put_new_dir(ino, Arc::new(inode));
     Ok(MkdirResponse { attr: Some(attr) })
 }

@@ -79,6 +79,8 @@ pub(crate) fn drop_directory(view: &mut View<'_>, ino: Ino, inode: &Inode) -> Op
         return Err(Errno::ENOTEMPTY.into());
     }
     keep_name(view, Ino(inode.parent), &inode.name, ino, inode)?;
+    let now = view.now();
+    view.ns.heat.traffic.note_removal(ino, Ino(inode.parent), now);
     remove_last_link(view, ino, inode)
 }
 

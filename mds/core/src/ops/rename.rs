@@ -70,6 +70,7 @@ pub(crate) fn run(view: &mut View<'_>, request: &RenameRequest) -> OpResult<Rena
         (RenameMode::Exchange, Some(other)) => exchange(view, request, &from, &to, &moved, other)?,
         (_, other) => replace(view, request, &from, &to, &moved, other)?,
     }
+    view.ns.heat.traffic.note_tie([from.dir, to.dir]);
     Ok(RenameResponse {})
 }
 

@@ -1,4 +1,4 @@
-//! Samples of where in a subtree the operations are, for the balancer.
+//! Samples of where in a subtree the operations are, for administrators and for deals.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +6,8 @@ use bytes::Bytes;
 use pando_proto::Ino;
 use pando_proto::random::mix;
 
+use super::deal::{Count, Traffic};
+use crate::api::Context;
 use crate::cache::Cache;
 use crate::store::inode::is_dir;
 
@@ -28,6 +30,8 @@ pub(crate) struct Heat {
     /// Weight of all samples, also of those in the root itself.
     samples: f64,
     counts: BTreeMap<Ino, f64>,
+    /// The same samples at any depth, for deals.
+    pub traffic: Traffic,
 }
 
 impl Heat {
@@ -41,7 +45,7 @@ impl Heat {
     }
 
     /// Counts an operation that was decided.
-    pub fn count(&mut self, cache: &Cache, root: Ino) {
+    pub fn count(&mut self, cache: &Cache, root: Ino, ctx: &Context) {
         self.seen += 1;
         // Busy sessions take turns. So a fixed stride would meet the same ones again and again.
         let weight = match self.seen {
@@ -50,6 +54,13 @@ impl Heat {
             _ => return,
         };
         self.samples += weight;
+        if self.traffic.is_read()
+            && let Some(inode) = cache.peek_inode(self.current)
+        {
+            let dir = if is_dir(inode) { self.current } else { Ino(inode.parent) };
+            let logged = if ctx.choices.is_some() { weight } else { 0.0 };
+            self.traffic.count(cache, dir, ctx.client, Count { all: weight, logged });
+        }
         if let Some(dir) = below_root(cache, root, self.current)
             && (self.counts.len() < MAX_DIRECTORIES || self.counts.contains_key(&dir))
         {

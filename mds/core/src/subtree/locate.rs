@@ -10,7 +10,7 @@ use crate::features::hooks::check_splittable;
 use crate::operation::interrupt::Interrupt;
 use crate::operation::permission::Credentials;
 use crate::operation::resolve::find;
-use crate::operation::view::{View, filter_map_children};
+use crate::operation::view::{MAX_DEPTH, View, filter_map_children};
 use crate::store::inode::is_dir;
 
 impl Namespace {
@@ -41,6 +41,25 @@ impl Namespace {
                 reads: view.reads,
             },
         }
+    }
+
+    /// Returns the directories between the root and `dir`.
+    ///
+    /// # Errors
+    /// Records that are not in memory: fetch and install them, then ask again.
+    pub fn directories_above(&mut self, dir: Ino) -> Result<Vec<Ino>, SmallVec<Fetch, 2>> {
+        let ctx = Context::default();
+        let mut view = View::new(self, &ctx);
+        view.ignore_locks = true;
+        let (mut at, mut above) = (dir, Vec::new());
+        while above.len() < MAX_DEPTH as usize
+            && let Ok(Some(inode)) = view.try_inode(at)
+            && inode.parent != view.root().0
+        {
+            at = Ino(inode.parent);
+            above.push(at);
+        }
+        if view.missing.is_empty() { Ok(above) } else { Err(view.missing) }
     }
 
     /// Child subtrees below `dir`. They become children of the new subtree when `dir` is split off.

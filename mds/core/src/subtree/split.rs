@@ -1,4 +1,4 @@
-//! Split of a directory from its subtree: the cache is divided (R11).
+//! Split of directories from their subtree: the cache is divided (R11).
 
 use pando_proto::Ino;
 
@@ -9,34 +9,37 @@ use crate::{Config, Namespace};
 /// Split of a cache that is under way.
 #[derive(Debug)]
 pub struct Splitting {
-    namespace: Namespace,
+    namespaces: Vec<Namespace>,
     cache_split: CacheSplit,
 }
 
 impl Namespace {
-    /// Begins to move the cached records of the directory `root`, and of everything below it, to a new namespace with
-    /// `config`. Until [`finish_split`](Self::finish_split) this namespace runs no operations, and all its batches are
-    /// durable.
-    pub fn begin_split(&mut self, root: Ino, config: Config) -> Splitting {
+    /// Begins to move the cached records of each root, and of everything below it, to a new namespace with `config`. No
+    /// root lies below another. Until [`finish_split`](Self::finish_split) this namespace runs no operations, and all its
+    /// batches are durable.
+    pub fn begin_split(&mut self, roots: &[Ino], config: &Config) -> Splitting {
         debug_assert!(self.cache.is_clean(), "R11: drained before a split");
-        let mut namespace = Namespace::new(Config { root, ..config });
-        let parting = self.cache.begin_split(self.config.root, root, &mut namespace.cache);
-        Splitting { namespace, cache_split: parting }
+        self.heat.traffic.forget_load();
+        let mut namespaces: Vec<_> =
+            roots.iter().map(|root| Namespace::new(Config { root: *root, ..config.clone() })).collect();
+        let others = namespaces.iter_mut().map(|namespace| &mut namespace.cache);
+        let cache_split = self.cache.begin_split(self.config.root, roots, others);
+        Splitting { namespaces, cache_split }
     }
 
     /// Examines up to `max_items` items (R27), and returns whether there are more.
     pub fn split_slice(&mut self, splitting: &mut Splitting, max_items: usize) -> bool {
         let mut leftover: Vec<InoRange> = Vec::new();
-        let other = &mut splitting.namespace.cache;
-        let more = self.cache.split_step(&mut splitting.cache_split, other, max_items, &mut leftover);
+        let mut others: Vec<_> = splitting.namespaces.iter_mut().map(|namespace| &mut namespace.cache).collect();
+        let more = self.cache.split_step(&mut splitting.cache_split, &mut others, max_items, &mut leftover);
         leftover.into_iter().for_each(|run| self.inos.give_back(run));
         more
     }
 
-    /// Moves the rest, and returns the namespace of the new subtree. Its borders are not set yet. Its only free inode
-    /// numbers are those that its directories have taken before.
-    pub fn finish_split(&mut self, mut splitting: Splitting) -> Namespace {
+    /// Moves the rest, and returns the namespaces of the new subtrees. Their borders are not set yet. Their only free inode
+    /// numbers are those that their directories have taken before.
+    pub fn finish_split(&mut self, mut splitting: Splitting) -> Vec<Namespace> {
         while self.split_slice(&mut splitting, usize::MAX) {}
-        splitting.namespace
+        splitting.namespaces
     }
 }

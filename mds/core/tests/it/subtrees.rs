@@ -332,6 +332,28 @@ fn sessions_that_take_turns_have_the_same_heat() {
 }
 
 #[test]
+fn renames_out_of_removed_directories_keep_their_destination_out_of_a_deal() {
+    for renames in [false, true] {
+        let mut f = forest(&["tmp", "out"], &[]);
+        // Both directories are old by now.
+        let context = Context { now: f.now + 3_600_000_000_000, ..Context::default() };
+        f.now = context.now;
+        f.at(ROOT_SUBTREE).ns.age_traffic(context.now);
+        for job in 0..20 {
+            let (dir, result) = (format!("tmp/{job}"), format!("out/{job}"));
+            let file = format!("{dir}/f");
+            f.run(1, 0, mkdir(&dir)).unwrap();
+            f.run(1, 0, write_file(&file, b"")).unwrap();
+            f.run(1, 0, if renames { rename(&file, &result, RenameMode::default()) } else { unlink(&file) }).unwrap();
+            f.run(1, 0, rmdir(&dir)).unwrap();
+            (0..3).for_each(|_| drop(f.run(2, 0, write_file(&result, b"")).unwrap()));
+        }
+        let pieces = f.at(ROOT_SUBTREE).ns.choose_deal(&[0.5], &context);
+        assert_eq!(pieces.is_empty(), renames, "{pieces:?}");
+    }
+}
+
+#[test]
 fn strange_items_are_refused() {
     let record = |ino, record: &'static [u8]| CachedRecord { ino, record: Some(Bytes::from_static(record)) };
     let name = |dir, name: &'static [u8], record: &'static [u8]| CachedName {
@@ -391,7 +413,7 @@ fn r18_a_file_is_given_away_when_the_end_of_its_last_cut_is_durable() {
     rig.ok(resize("f", 200));
     rig.flush();
     let child = Ino(rig.stat("b").ino);
-    let mut splitting = rig.ns.begin_split(child, config());
+    let mut splitting = rig.ns.begin_split(&[child], &config());
     while rig.ns.split_slice(&mut splitting, 64) {}
     drop(rig.ns.finish_split(splitting));
     let roots = BTreeMap::from([(Ino::ROOT, ROOT_SUBTREE), (child, CHILD)]);

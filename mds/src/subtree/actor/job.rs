@@ -29,7 +29,7 @@ pub(in crate::subtree) enum Work {
     /// Move the body of a file, if it lies on an overfull disk (R83).
     MoveBody(Ino),
     /// Find the directory that a path names.
-    ResolveDirectory(Target),
+    ResolveDirectory(Target, Option<std::collections::BTreeSet<Ino>>),
     /// Check and prepare the part that this subtree has in a transaction (R18).
     Prepare(Box<ValidatedPrepare>),
     /// Apply the decision about a transaction (R18).

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use pando_cluster_map::ClusterMap;
+use pando_cluster_map::{ClusterMap, settings};
 use pando_mds_core::Namespace;
 use pando_proto::SubtreeId;
 
@@ -14,6 +14,8 @@ use crate::trace::Trace;
 
 /// Pause between two reports of the load of the root's child directories.
 const HEAT_PAUSE: Duration = Duration::from_millis(200);
+/// Pause between two measurements of the load that a deal could give away.
+const SURVEY_PAUSE: Duration = Duration::from_millis(500);
 
 /// The gauge of a subtree, and the reports that it got.
 pub(in crate::subtree) struct LoadReport {
@@ -23,6 +25,7 @@ pub(in crate::subtree) struct LoadReport {
     /// Number of recalls in the reports so far.
     recalls: u64,
     heat_reported_at: Duration,
+    surveyed_at: Duration,
     /// Operations since then.
     operations: u64,
     /// Number of awaited sessions in the last report.
@@ -32,12 +35,14 @@ pub(in crate::subtree) struct LoadReport {
 impl LoadReport {
     pub fn new(loads: Arc<Loads>, subtree: SubtreeId) -> Self {
         let gauge = loads.gauge(subtree);
+        gauge.set_divisible(0.0);
         Self {
             subtree,
             loads,
             gauge,
             recalls: 0,
             heat_reported_at: Duration::ZERO,
+            surveyed_at: Duration::ZERO,
             operations: 0,
             awaited_sessions: None,
         }
@@ -82,5 +87,17 @@ impl LoadReport {
             self.heat_reported_at = now;
             self.gauge.add_heat(namespace.heat(std::mem::take(&mut self.operations)));
         }
+    }
+
+    /// Reports how much of the load a deal could give away, if the rank may soon need one. `wall` is the wall clock.
+    pub fn survey_if_due(&mut self, now: Duration, wall: i64, namespace: &mut Namespace, map: &ClusterMap) {
+        if now.saturating_sub(self.surveyed_at) < SURVEY_PAUSE {
+            return;
+        }
+        self.surveyed_at = now;
+        namespace.age_traffic(wall);
+        let is_busy =
+            u64::from(self.loads.busy_permille()) >= map.setting_u64(settings::BALANCER_SATURATION_PERMILLE) / 2;
+        self.gauge.set_divisible(if is_busy && map.ranks.len() > 1 { namespace.divisible_load() } else { 0.0 });
     }
 }

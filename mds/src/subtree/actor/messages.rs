@@ -1,6 +1,6 @@
 //! Messages to the actor of a subtree.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -146,8 +146,16 @@ pub(crate) struct ListOpenFiles(pub oneshot::Sender<OpenFiles>);
 /// Finds the directory that a path names. The actor answers also while the subtree is frozen.
 pub(crate) struct ResolveDirectory {
     pub target: Target,
+    /// The other directories that are split off with it. The open inodes of all are found in one pass, and only if this is set.
+    pub others: Option<BTreeSet<Ino>>,
     pub reply: oneshot::Sender<Result<DirectoryLocation, Error>>,
 }
+
+/// Asks for the directories that give other ranks these parts of the load.
+pub(crate) struct ChooseDeal(pub Vec<f64>, pub oneshot::Sender<Vec<pando_mds_core::Piece>>);
+
+/// Asks which of these directories will probably be removed soon.
+pub(crate) struct FindShortLived(pub Vec<Ino>, pub oneshot::Sender<Vec<Ino>>);
 
 /// A directory that may become a subtree.
 #[derive(Clone, Debug)]
@@ -156,10 +164,12 @@ pub(crate) struct SplitPoint {
     pub parent_dir: Ino,
     pub name: bytes::Bytes,
     pub path_hint: bytes::Bytes,
+    /// The directories between the root and this one.
+    pub above: Vec<Ino>,
     /// Child subtrees below the directory, which become children of the new subtree.
     pub adopted: Vec<SubtreeId>,
-    /// The open inodes whose handles go to the new subtree.
-    pub open_inodes: BTreeSet<Ino>,
+    /// The open inodes whose handles go to a new subtree, each with the root of that.
+    pub open_inodes: BTreeMap<Ino, Ino>,
 }
 
 /// Subtree that contains a directory.

@@ -97,6 +97,7 @@ impl Subtree {
         let ended = self.deps.clock.boottime();
         self.load.count_requests(self.replies.take_traces(), &self.view.map, ended);
         self.load.turn(began, ended, operations, &mut self.namespace, &self.reclaims);
+        self.load.survey_if_due(ended, self.now, &mut self.namespace, &self.view.map);
         is_evicting || has_commits_left || !self.tasks.events.is_empty() || self.has_urgent_jobs()
     }
 
@@ -366,7 +367,7 @@ impl Subtree {
                 other => other,
             },
             Work::RenameRoot => self.run_rename_root(),
-            Work::ResolveDirectory(_) => return self.run_resolve_directory(job),
+            Work::ResolveDirectory(..) => return self.run_resolve_directory(job),
             Work::Prepare(_) => return self.run_prepare(job),
             Work::CheckInheritedLimits => return self.run_limit_check(job),
             Work::CountUsage => return self.run_usage_step(job),
@@ -492,7 +493,7 @@ impl Subtree {
     /// Queues a job again that has waited. Some jobs run also while the subtree is frozen.
     pub(in crate::subtree) fn requeue(&mut self, job: Job) {
         match job.work {
-            Work::ResolveDirectory(_) | Work::ApplyDecision(_) | Work::RenameRoot | Work::CountUsage => {
+            Work::ResolveDirectory(..) | Work::ApplyDecision(_) | Work::RenameRoot | Work::CountUsage => {
                 self.jobs.push_priority(job)
             }
             Work::Prepare(ref prepare) if prepare.is_own() => self.jobs.push_priority(job),

@@ -29,6 +29,13 @@ impl MonClient {
         Ok((SubtreeId(response.subtree), Epoch(response.map_epoch)))
     }
 
+    /// Splits several directories off, as [`split_subtree`](Self::split_subtree) does with one. Returns the first new
+    /// subtree; the others have the following ids.
+    pub async fn deal_subtree(&self, request: mon::DealSubtreeRequest) -> Result<(SubtreeId, Epoch), Error> {
+        let response = self.0.targets.call_with_open_refusals(self.0.limit, attempt!(deal_subtree, request)).await?;
+        Ok((SubtreeId(response.subtree), Epoch(response.map_epoch)))
+    }
+
     /// Merges a subtree into its parent (R11). The rank must have drained both. Idempotent. Returns the epoch of a map
     /// without the merged subtree.
     ///

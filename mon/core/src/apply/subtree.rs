@@ -1,15 +1,13 @@
-//! Commands for subtrees: split and merge (R11), move (R12), route versions (R16), pins, spreads and inline limits.
+//! Commands for subtrees: merge (R11), move (R12), route versions (R16), pins, spreads and inline limits.
 
 use std::collections::BTreeSet;
 
-use pando_proto::{
-    AUTOMATIC_INLINE_LIMIT, Epoch, Ino, MAX_INLINE_BYTES, MAX_REPORTED_PATH_BYTES, Rank, SubtreeId, is_file_name,
-};
+use pando_proto::{AUTOMATIC_INLINE_LIMIT, Epoch, Ino, MAX_INLINE_BYTES, MAX_REPORTED_PATH_BYTES, Rank, SubtreeId};
 
 use super::{Applied, CHANGED, UNCHANGED};
 use crate::command::{
     CancelMove, CommandError, CommandValue, CommitMove, MergeSubtree, PinSubtree, RaiseRoutes, RenewSubtree,
-    SetInheritedLimits, SplitSubtree, SpreadSubtree, StartMove,
+    SetInheritedLimits, SpreadSubtree, StartMove,
 };
 use crate::features::Feature;
 use crate::map::{ClusterMap, Lineage, Subtree};
@@ -20,8 +18,6 @@ const MAX_MERGES: usize = 4096;
 /// Number of the latest settled merges that the map remembers. A client that misses so many has been silent for longer
 /// than its session lasts.
 const MAX_SETTLED_MERGES: usize = 1024;
-/// Maximum length of a stored path hint in bytes.
-const MAX_HINT: usize = 512;
 
 pub(super) fn find(map: &ClusterMap, id: u64) -> Result<(SubtreeId, &Subtree), CommandError> {
     let id = SubtreeId(id);
@@ -41,7 +37,7 @@ pub(super) fn check_epoch(id: SubtreeId, subtree: &Subtree, given: u64) -> Resul
     Err(CommandError::Stale { what: format!("the epoch of {id}"), have: subtree.epoch.0, given })
 }
 
-fn check_not_moving(id: SubtreeId, subtree: &Subtree) -> Result<(), CommandError> {
+pub(super) fn check_not_moving(id: SubtreeId, subtree: &Subtree) -> Result<(), CommandError> {
     if subtree.move_id == 0 {
         return Ok(());
     }
@@ -69,7 +65,7 @@ impl Subtree {
     }
 
     /// Begins a new epoch of the subtree, in the epoch `now` of the map.
-    fn raise_epoch(&mut self, now: Epoch) {
+    pub(super) fn raise_epoch(&mut self, now: Epoch) {
         self.epoch = Epoch(self.epoch.0 + 1);
         self.since = now;
     }
@@ -78,98 +74,6 @@ impl Subtree {
     pub(crate) fn clear_move(&mut self) {
         (self.move_id, self.moving_to) = (0, Rank(0));
     }
-}
-
-pub(super) fn split(map: &mut ClusterMap, command: &SplitSubtree) -> Applied {
-    let root = check_split(command)?;
-    let (parent_id, parent) = find(map, command.parent)?;
-    let fenced = Epoch(command.parent_epoch.wrapping_add(1));
-    if let Some((id, other)) = map.subtrees.iter().find(|(_, subtree)| subtree.root == root) {
-        // Each split raises the epoch of the parent, so parent and epoch identify one split: this is a repeated
-        // command.
-        if other.split_from == Some((parent_id, fenced)) {
-            return Ok((false, CommandValue::Subtree(*id)));
-        }
-        return Err(CommandError::Invalid(format!("the directory is the root of {id} already")));
-    }
-    check_epoch(parent_id, parent, command.parent_epoch)?;
-    check_not_moving(parent_id, parent)?;
-    if map.is_full() {
-        // `TooMany` would make the owner retry, while it keeps the parent frozen. `InUse` is final.
-        let count = map.subtrees.len();
-        let message = format!("the cluster has {count} subtrees, which is the limit (max_subtrees): merge some first");
-        return Err(CommandError::InUse(message));
-    }
-    for adopted in &command.adopted {
-        let (id, subtree) = find(map, *adopted)?;
-        if subtree.parent != Some(parent_id) {
-            return Err(CommandError::Invalid(format!("{id} is no child of {parent_id}: it cannot be adopted")));
-        }
-    }
-    Ok((true, CommandValue::Subtree(add_child(map, command, parent_id, root))))
-}
-
-/// Checks the fields that do not depend on the map. Returns the root of the new subtree.
-fn check_split(command: &SplitSubtree) -> Result<Ino, CommandError> {
-    let (root, parent_dir) = (Ino(command.root), Ino(command.parent_dir));
-    let invalid = |message: &str| Err(CommandError::Invalid(message.to_owned()));
-    if !root.is_valid() || !parent_dir.is_valid() || root == parent_dir || root == Ino::ROOT {
-        return invalid("a split names a directory below the root and the directory that holds its name");
-    }
-    if !is_file_name(&command.name) {
-        return invalid("the name of the new subtree's root is no file name");
-    }
-    Ok(root)
-}
-
-fn add_child(map: &mut ClusterMap, command: &SplitSubtree, parent_id: SubtreeId, root: Ino) -> SubtreeId {
-    let id = SubtreeId(map.next_subtree_id);
-    map.next_subtree_id += 1;
-    let now = map.next_epoch();
-    let mut owner = Rank(0);
-    let mut split_from = None;
-    let mut counted_since = Epoch(0);
-    if let Some(parent) = map.subtrees.get_mut(&parent_id) {
-        parent.raise_epoch(now);
-        owner = parent.owner;
-        counted_since = parent.counted_since;
-        split_from = Some((parent_id, parent.epoch));
-    }
-    for adopted in &command.adopted {
-        if let Some(subtree) = map.subtrees.get_mut(&SubtreeId(*adopted)) {
-            subtree.parent = Some(id);
-        }
-    }
-    let hint = &command.path_hint;
-    let child = Subtree {
-        root,
-        parent: Some(parent_id),
-        owner,
-        epoch: Epoch(1),
-        path_hint: hint[hint.len().saturating_sub(MAX_HINT)..].to_vec(),
-        parent_dir: Some(Ino(command.parent_dir)),
-        name: command.name.clone(),
-        route: 1,
-        split_from,
-        automatic: command.automatic,
-        since: now,
-        counted_since,
-        ..Subtree::default()
-    };
-    map.subtrees.insert(id, child);
-    super::snapshots::inherit_covers(map, parent_id, id);
-    trim_lineage(map);
-    let split = Lineage {
-        child: id,
-        parent: parent_id,
-        epoch: now,
-        merged: false,
-        child_fence: Epoch(0),
-        child_root: Ino::default(),
-        is_settled: false,
-    };
-    map.lineage.push(split);
-    id
 }
 
 /// Forgets splits and merges that are older than the oldest session of a client (R10). Sessions of ranks send no

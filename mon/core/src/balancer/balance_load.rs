@@ -1,271 +1,146 @@
-//! Moves and splits that relieve nearly saturated ranks.
+//! Moves and deals that relieve nearly saturated ranks.
 //!
-//! A subtree moves because of load only if its rank was nearly saturated in several rounds, and only if the move helps.
-//! Each move delays the clients of the subtree for a moment, and a rank below saturation serves its clients well.
+//! Each change delays the clients of a subtree for a moment, and a rank below saturation serves its clients well. So only
+//! a saturated rank gives load away: whole subtrees if they fit into the room of other ranks, and otherwise shares of a
+//! subtree. The owner chooses the directories for these shares, because only it knows where the load is.
 
-use std::collections::BTreeSet;
+use pando_proto::{Rank, SubtreeId, mon};
 
-use pando_proto::{Rank, SubtreeId};
+use super::constraints::pinned_to;
+use super::{Cause, Mode, Plan, most_automatic_subtrees};
+use crate::features::Feature;
 
-use super::constraints::{Constraint, constraint_of};
-use super::{Cause, Plan, Split};
-
-/// A subtree moves only if it has at least this part of its rank's load.
-const MIN_MOVE_SHARE: f64 = 0.005;
-/// Ranks whose load differs by less than this part are balanced.
-const BALANCED_WITHIN: f64 = 0.1;
-/// A child directory is split off only if it has at least this part of its subtree's load.
-const MIN_SPLIT_SHARE: f64 = 0.02;
-/// A child directory with more than this part of its rank's load is split off even if it cannot move.
-const MAX_UNSPLIT_SHARE: f64 = 1.0 / 3.0;
-/// This part of the differences between hot directories is put down to a saturated rank, which serves them unevenly.
-const UNEVEN_SERVICE: f64 = 1.0 / 3.0;
+/// Loads that differ by less than this part are balanced, and a change has to gain as much.
+pub(super) const LEAST_GAIN: f64 = 0.1;
+/// A subtree or a share with less than this part of a saturated rank's load is not worth a change.
+const LEAST_PART: f64 = 0.01;
+/// A whole subtree may exceed the room that it moves to by this factor.
+const SLACK: f64 = 1.3;
 
 impl Plan<'_> {
-    /// Plans moves and splits because of load. Returns the reason for the decision.
+    /// Plans moves and deals because of load. Returns the reason for the decision.
     pub(super) fn balance_load(&mut self) -> String {
-        match self.plan_balancing() {
-            Ok(text) if self.policy.mode == super::Mode::Manual => {
-                format!("{text} (balancer_mode 1: not done)")
-            }
-            Ok(text) | Err(text) => text,
+        match self.relieve_saturated_ranks() {
+            Ok(text) if self.policy.mode == Mode::Manual => format!("{text} (balancer_mode 1: not done)"),
+            Ok(text) | Err(text) => text.to_owned(),
         }
     }
 
-    fn plan_balancing(&mut self) -> Result<String, String> {
-        let sources: Vec<Rank> = self.busy.keys().copied().collect();
-        if self.targets().count() < 2 {
-            let any = self.targets().next().is_some();
-            return Err(if any {
-                "there is only one rank that can own subtrees"
-            } else {
-                "no rank is up that can own subtrees"
-            }
-            .to_owned());
+    fn relieve_saturated_ranks(&mut self) -> Result<&'static str, &'static str> {
+        match self.targets().count() {
+            0 => return Err("no rank is up that can own subtrees"),
+            1 => return Err("there is only one rank that can own subtrees"),
+            _ => {}
         }
-        if self.place_new_subtrees() {
-            return Ok("directories were split off a rank near saturation: they move to other ranks".to_owned());
-        }
-        let saturation = f64::from(self.policy.saturation);
-        if !sources.iter().any(|rank| self.busy(*rank) >= saturation) {
-            return Err("no rank is near saturation".to_owned());
-        }
-        self.count_recent_peaks();
-        let has_spare_rank = self.has_spare_rank();
-        let rounds = self.policy.confirm_rounds.max(if has_spare_rank { 0 } else { self.policy.patient_rounds });
-        let confirmed = |rank: &&Rank| self.history.is_saturated_for(**rank, rounds) && self.is_target(**rank);
-        let mut hot: Vec<Rank> = sources.iter().filter(confirmed).copied().collect();
+        let reported: Vec<Rank> = self.targets().filter(|rank| self.busy.contains_key(rank)).collect();
+        let mut hot = reported.clone();
+        hot.retain(|rank| self.busy(*rank) >= f64::from(self.policy.saturation));
         if hot.is_empty() {
-            return Err("a rank is near saturation, but not for long enough".to_owned());
+            return Err("no rank is near saturation");
         }
-        if !self.history.covers_last_move(self.policy) || !self.moves.is_empty() {
-            return Err("the load reports do not show the effect of the last moves yet".to_owned());
+        if self.history.awaits_deals() {
+            return Err("a rank is near saturation: it is giving directories to other ranks");
         }
-        if self.history.awaits_splits() {
-            return Err("a rank is near saturation: its busiest directories are being split off".to_owned());
+        if !self.history.covers_last_change(self.policy) || !self.moves.is_empty() {
+            return Err("the load reports do not show the effect of the last change yet");
         }
-        hot.retain(|rank| self.history.covers_all(self.map, *rank));
+        let least = reported.iter().map(|rank| self.busy(*rank)).fold(f64::MAX, f64::min);
+        hot.retain(|rank| least < self.busy(*rank) * (1.0 - LEAST_GAIN));
         if hot.is_empty() {
-            return Err("the load reports do not show the effect of the last splits yet".to_owned());
+            return Err("a rank is near saturation, but no other rank has room");
         }
-        self.offload(&hot)
-    }
-
-    /// Lets each busy rank count with its recent peak. A pause of its clients is no reason to move, because each move costs
-    /// the moved clients their leases.
-    fn count_recent_peaks(&mut self) {
-        let least_busy = self.policy.least_busy();
-        for (rank, busy) in &mut self.busy {
-            let peak = self.history.recent_peak(*rank);
-            if peak >= least_busy && f64::from(peak) > *busy {
-                let factor = f64::from(peak) / busy.max(1.0);
-                let own = self.weights.iter_mut().filter(|(id, _)| self.placed.get(id) == Some(rank));
-                own.for_each(|(_, weight)| *weight *= factor);
-                *busy = peak.into();
-                self.busy_before.insert(*rank, *busy);
-            }
+        hot.retain(|rank| self.history.has_waited(*rank, self.policy));
+        if hot.is_empty() {
+            return Err("a rank is near saturation, but not for long enough");
         }
-    }
-
-    /// True if the next destination has not been busy for long. A shorter pause is only a phase of its clients' work. And after a
-    /// move, the clients saturate the new rank for some seconds with requests for leases, which must not cause another one.
-    fn has_spare_rank(&self) -> bool {
-        let is_quiet = |rank: Rank| self.busy(rank) < f64::from(self.policy.least_busy());
-        self.least_busy().is_some_and(|rank| is_quiet(rank) && !self.history.was_busy_lately(rank))
-    }
-
-    /// Moves the subtrees that were split off for another rank. That does not wait for load reports, because a move costs
-    /// least before the clients have their leases again. Returns true if there are such moves.
-    fn place_new_subtrees(&mut self) -> bool {
-        let before = self.moves.len();
-        for (id, subtree) in &self.map.subtrees {
-            if let Some(to) = self.history.destination_of(subtree.root)
-                && self.is_target(to)
-                && self.is_movable(*id, subtree)
-                && constraint_of(self.map, *id) == Constraint::Free
-            {
-                let reason = format!("it was split off to relieve {}", subtree.owner);
-                self.plan_move(*id, to, Cause::Load, reason);
-            }
-        }
-        self.moves.len() > before
-    }
-
-    fn offload(&mut self, hot: &[Rank]) -> Result<String, String> {
-        let before = self.busy.clone();
-        let was = |rank: Rank| before.get(&rank).copied().unwrap_or(0.0);
-        let gain = f64::from(self.policy.gain_percent) / 100.0;
-        let mut stuck = BTreeSet::new();
-        while self.moves.len() < self.policy.max_moves {
-            let open = hot.iter().copied().filter(|rank| !stuck.contains(rank));
-            let Some(from) = open.max_by(|a, b| self.busy(*a).total_cmp(&self.busy(*b)).then(b.cmp(a))) else { break };
-            if !self.plan_best_move(from, was(from)) {
-                stuck.insert(from);
-            }
-        }
+        hot.sort_by(|a, b| self.busy(*b).total_cmp(&self.busy(*a)));
+        let level = reported.iter().map(|rank| self.busy(*rank)).sum::<f64>() / reported.len() as f64;
         for rank in hot {
-            if self.busy(*rank) > was(*rank) * (1.0 - gain) {
-                self.undo_moves(*rank);
-            }
+            let before = self.busy(rank);
+            self.relieve(rank, level);
+            self.searched.push((rank, self.busy(rank) < before));
         }
-        for rank in hot {
-            self.split_busy_subtrees(*rank, was(*rank) * gain);
-        }
-        let splits = self.splits.iter().any(|split| split.cause == Cause::Load);
-        match (self.moves.is_empty(), splits) {
-            (false, _) => {
-                Ok("a rank is near saturation, and another is not: subtrees move to balance the load".to_owned())
+        match (self.deals.is_empty(), self.moves.is_empty()) {
+            (false, _) => Ok("a rank is near saturation: it deals directories to the ranks that have room"),
+            (true, false) => Ok("a rank is near saturation, and another is not: subtrees move to balance the load"),
+            (true, true) if !self.map.supports(Feature::Deals) => {
+                Err("a rank is near saturation, but no subtree is divided until all daemons are updated")
             }
             (true, true) => {
-                Ok("a rank is near saturation because of few subtrees: their busiest directories are split off"
-                    .to_owned())
+                Err("a rank is near saturation, but its load cannot be divided: it is in one directory or \
+                                 one mount, in short-lived directories, tied by renames, or pinned")
             }
-            (true, false) => Err("a rank is near saturation, but no move and no split would help much".to_owned()),
         }
     }
 
-    /// The target with the lowest load, among the ranks that have reported.
-    fn least_busy(&self) -> Option<Rank> {
+    /// Plans changes that bring the load of a rank down to `level`.
+    fn relieve(&mut self, from: Rank, level: f64) {
+        let before = self.busy(from);
+        let own = self.map.subtrees.iter().filter(|(id, it)| it.owner == from && self.is_movable(**id, it));
+        let mut own: Vec<SubtreeId> = own.map(|(id, _)| *id).collect();
+        own.retain(|id| {
+            self.weight(*id) >= before * LEAST_PART
+                && pinned_to(self.map, *id).is_none()
+                && !self.history.borders.is_costly(*id)
+        });
+        own.sort_by(|a, b| self.weight(*b).total_cmp(&self.weight(*a)));
+        // A move recalls the leases of fewer clients than a deal, so moves come first.
+        own.retain(|id| !self.move_if(*id, |weight, hot, cool| weight <= (hot - level).min(level - cool) * SLACK));
+        for id in own {
+            let least = before * LEAST_GAIN;
+            if !self.deal(id, from, level, least) {
+                self.move_if(id, |weight, hot, cool| hot > level && cool + weight <= hot - least);
+            }
+        }
+    }
+
+    /// Moves a subtree to the least busy rank, if `helps` accepts its load and that of the two ranks.
+    fn move_if(&mut self, id: SubtreeId, helps: impl Fn(f64, f64, f64) -> bool) -> bool {
         let reported = self.targets().filter(|rank| self.busy.contains_key(rank));
-        reported.min_by(|a, b| {
-            let busy = self.busy(*a).total_cmp(&self.busy(*b));
-            busy.then(self.count(*a).cmp(&self.count(*b))).then(a.cmp(b))
-        })
+        let least_busy = reported.min_by(|a, b| self.busy(*a).total_cmp(&self.busy(*b)));
+        let Some((to, &from)) = least_busy.zip(self.placed.get(&id)) else { return false };
+        let loads = [self.weight(id), self.busy(from), self.busy(to)];
+        let is_due = helps(loads[0], loads[1], loads[2]) && self.history.has_stayed(id, self.policy.cool_down_rounds);
+        if is_due {
+            let [share, hot, cool] = loads.map(|load| load / 10.0);
+            let reason = format!("it takes {share:.0} % of a rank; {from} is at {hot:.0} %, {to} at {cool:.0} %");
+            self.plan_move(id, to, Cause::Load, reason);
+        }
+        is_due
     }
 
-    /// True if moving the load `weight` makes the two ranks more equal, and does not only exchange their roles.
-    fn helps(&self, from: Rank, to: Rank, weight: f64) -> bool {
-        let gain = self.busy(from) * f64::from(self.policy.gain_percent) / 100.0;
-        self.busy(to) + weight <= self.busy(from) - gain.min(weight / 2.0)
-    }
-
-    /// Plans the move after which the busier one of the two ranks has the lowest load. False if no move helps.
-    fn plan_best_move(&mut self, from: Rank, before: f64) -> bool {
-        let Some(to) = self.least_busy().filter(|to| *to != from) else { return false };
-        let (hot, cool) = (self.busy(from), self.busy(to));
-        if hot - cool <= before * BALANCED_WITHIN {
+    /// Gives shares of a subtree to the ranks below `level`, in proportion to their room. Returns false if less than
+    /// `least` would leave.
+    fn deal(&mut self, id: SubtreeId, from: Rank, level: f64, least: f64) -> bool {
+        let report = self.loads.get(&from).and_then(|load| load.subtrees.get(&id));
+        let Some((report, subtree)) = report.zip(self.map.subtrees.get(&id)) else { return false };
+        let rooms = self.targets().filter_map(|rank| Some((rank, level - self.busy.get(&rank)?)));
+        let mut rooms: Vec<(Rank, f64)> = rooms.filter(|(_, room)| *room >= self.busy(from) * LEAST_PART).collect();
+        let mut excess = self.busy(from) - level;
+        match (self.history.futile_deals(id), rooms.iter().max_by(|a, b| a.1.total_cmp(&b.1))) {
+            (0, _) => {}
+            // The directories were too large for the shares. Half of the difference to one rank is the largest that helps.
+            (1, Some(&(to, _))) => {
+                excess = (self.busy(from) - self.busy(to)) / 2.0;
+                rooms = vec![(to, excess)];
+            }
+            _ => return false,
+        }
+        let (weight, all_room) = (self.weight(id), rooms.iter().map(|(_, room)| room).sum::<f64>());
+        let leaving = (weight * report.divisible).min(excess).min(all_room);
+        let may_split =
+            self.map.supports(Feature::Deals) && self.map.subtrees.len() < most_automatic_subtrees(self.map);
+        // Beside an idle rank, each of many saturated ranks has only a small part to give.
+        if !may_split || weight * report.divisible < least || leaving < least / 2.0 {
             return false;
         }
-        let peak = |weight: f64| (hot - weight).max(cool + weight);
-        let mut best: Option<(f64, SubtreeId)> = None;
-        for (id, subtree) in self.map.subtrees.iter().filter(|(_, subtree)| subtree.owner == from) {
-            let weight = self.weight(*id);
-            let worth = weight >= before * MIN_MOVE_SHARE && self.helps(from, to, weight);
-            let may = self.is_movable(*id, subtree) && self.history.cooldown_elapsed(*id);
-            if worth
-                && may
-                && constraint_of(self.map, *id) == Constraint::Free
-                && best.is_none_or(|(least, _)| peak(weight) < least)
-            {
-                best = Some((peak(weight), *id));
-            }
+        let mut shares = Vec::new();
+        for (to, room) in rooms {
+            let load = leaving * room / all_room;
+            self.shift_load(from, to, load);
+            shares.push(mon::Share { rank: to.0, permille: (load / weight * 1000.0).round() as u32 });
         }
-        let Some((_, id)) = best else { return false };
-        let share = self.weight(id) / 10.0;
-        let reason =
-            format!("it takes {share:.0} % of a rank; {from} is at {:.0} %, {to} at {:.0} %", hot / 10.0, cool / 10.0);
-        self.plan_move(id, to, Cause::Load, reason);
+        self.deals.push(mon::Deal { subtree: id.0, epoch: subtree.epoch.0, from: from.0, shares, pieces: Vec::new() });
         true
-    }
-
-    /// Cancels the planned moves away from a rank, because they help too little.
-    fn undo_moves(&mut self, from: Rank) {
-        let (back, kept) =
-            std::mem::take(&mut self.moves).into_iter().partition(|one| one.cause == Cause::Load && one.from == from);
-        self.moves = kept;
-        let back: Vec<super::Move> = back;
-        for one in back {
-            self.apply_load(one.subtree, from);
-        }
-    }
-
-    /// Splits subtrees whose load is too high to move them, if the rank stays too busy otherwise.
-    fn split_busy_subtrees(&mut self, rank: Rank, least: f64) {
-        let Some(to) = self.least_busy().filter(|to| *to != rank) else { return };
-        // If the moves bring the rank below saturation, later rounds show whether that is enough.
-        if self.busy(rank) - self.busy(to) <= least || self.busy(rank) < f64::from(self.policy.saturation) {
-            return;
-        }
-        let heavy = |id: &SubtreeId| {
-            let weight = self.weight(*id);
-            weight > least
-                && !self.helps(rank, to, weight)
-                && !matches!(constraint_of(self.map, *id), Constraint::Pinned(_))
-        };
-        let own =
-            self.map.subtrees.iter().filter(|(id, subtree)| subtree.owner == rank && self.is_movable(**id, subtree));
-        let mut heavy: Vec<SubtreeId> = own.map(|(id, _)| *id).filter(heavy).collect();
-        heavy.sort_by(|a, b| self.weight(*b).total_cmp(&self.weight(*a)).then(a.cmp(b)));
-        for id in heavy {
-            self.split_subtree(rank, id);
-        }
-    }
-
-    /// Deals the busiest directories of a subtree to the ranks, and requests their splits.
-    ///
-    /// The owner takes part in the deal. If it only kept the rest, it would keep those that it has served too little.
-    /// Its directories are split off too: each split costs all clients of the subtree their leases. Later corrections
-    /// then need only a move, which concerns the clients of one directory.
-    fn split_subtree(&mut self, rank: Rank, id: SubtreeId) {
-        let Some(load) = self.loads.get(&rank).and_then(|load| load.subtrees.get(&id)) else { return };
-        let all: f64 = load.hot.iter().map(|hot| hot.ops).sum();
-        let all = all.max(load.ops);
-        let roots = self.roots();
-        let hot: Vec<_> =
-            load.hot.iter().filter(|hot| hot.ops >= all * MIN_SPLIT_SHARE && !roots.contains(&hot.dir)).collect();
-        let mean = hot.iter().map(|hot| hot.ops).sum::<f64>() / hot.len() as f64;
-        let heavy = self.busy(rank) * MAX_UNSPLIT_SHARE.min(1.0 / self.targets().count() as f64);
-        let mut undealt = self.weight(id) * mean * hot.len() as f64 / all;
-        let first_split = self.splits.len();
-        let mut staying = Vec::new();
-        for hot in hot {
-            let weight = self.weight(id) * (hot.ops + (mean - hot.ops) * UNEVEN_SERVICE) / all;
-            let kept = self.busy(rank) - undealt;
-            undealt -= weight;
-            let to = self.least_busy().filter(|to| *to != rank && self.helps(rank, *to, weight));
-            if to.is_some_and(|to| kept <= self.busy(to)) {
-                staying.push(hot.dir);
-                continue;
-            }
-            // A directory that is too busy to move becomes a subtree, so that the reports show its own directories.
-            if !self.has_room_for_splits() || to.is_none() && self.weight(id) * hot.ops / all <= heavy {
-                staying.push(hot.dir);
-                continue;
-            }
-            if let Some(to) = to {
-                self.shift_load(rank, to, weight);
-            }
-            self.splits.push(Split { subtree: id, dir: hot.dir, to, cause: Cause::Load });
-        }
-        if self.splits.len() == first_split {
-            return;
-        }
-        // The last directory has the subtree to itself.
-        staying.pop();
-        for dir in staying {
-            if self.has_room_for_splits() {
-                self.splits.push(Split { subtree: id, dir, to: None, cause: Cause::Load });
-            }
-        }
     }
 }

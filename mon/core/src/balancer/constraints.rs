@@ -1,9 +1,10 @@
-//! Constraints that administrators set: drained ranks, pins and spreads. They have priority over load.
+//! Constraints that administrators set: drained ranks, pins and spreads. Drains and pins have priority over load.
 
 use std::collections::BTreeMap;
 
 use pando_proto::{Rank, SubtreeId};
 
+use super::history::MOVE_MEMORY;
 use super::{Cause, Plan};
 use crate::map::ClusterMap;
 
@@ -102,6 +103,19 @@ impl Plan<'_> {
         }
     }
 
+    /// True if a child of a spread subtree may move to a rank that has fewer of them.
+    fn may_spread(&self, id: SubtreeId, parent: SubtreeId, to: Rank) -> bool {
+        let Some(subtree) = self.map.subtrees.get(&id) else { return false };
+        // R21: a child that has just come to the owner of its parent may be waiting for its removal.
+        let is_fetched = self.placed.get(&parent) == Some(&subtree.owner)
+            && !self.history.has_stayed(id, self.policy.rounds(MOVE_MEMORY));
+        // Equal numbers are no reason to undo a move because of load.
+        let after = self.busy(to) + self.weight(id);
+        let overloads =
+            self.weight(id) > 0.0 && after > self.busy(subtree.owner).max(f64::from(self.policy.saturation) / 2.0);
+        self.is_movable(id, subtree) && !is_fetched && !overloads
+    }
+
     fn distribute(&mut self, parent: SubtreeId) {
         let dealt = self.map.children(parent).map(|(id, _)| id);
         let dealt: Vec<_> =
@@ -119,7 +133,7 @@ impl Plan<'_> {
             let Some((to, few)) = fewest.map(|(rank, count)| (*rank, *count)) else { return };
             let surplus = |id: &&SubtreeId| {
                 let many = self.placed.get(id).and_then(|rank| counts.get(rank)).copied().unwrap_or(0);
-                many > few + 1 && self.map.subtrees.get(id).is_some_and(|subtree| self.is_movable(**id, subtree))
+                many > few + 1 && self.may_spread(**id, parent, to)
             };
             let most = |id: &&SubtreeId| self.placed.get(id).and_then(|rank| counts.get(rank)).copied();
             let best = dealt.iter().filter(surplus).max_by_key(|id| (most(id), std::cmp::Reverse(**id)));

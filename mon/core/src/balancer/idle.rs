@@ -25,13 +25,13 @@ pub(crate) fn is_automatic(map: &ClusterMap) -> impl Fn(&SubtreeId, &Subtree) ->
 }
 
 /// Returns a test for the subtrees that neither an administrator nor a user needs.
-fn is_optional(map: &ClusterMap) -> impl Fn(&SubtreeId, &Subtree) -> bool {
+pub(super) fn is_optional(map: &ClusterMap) -> impl Fn(&SubtreeId, &Subtree) -> bool {
     let is_automatic = is_automatic(map);
     move |id, subtree| is_automatic(id, subtree) && !map.is_needed_by_users(*id)
 }
 
 /// Returns the subtrees that may be merged: they are optional, and have no children.
-fn unwanted(map: &ClusterMap) -> impl Iterator<Item = (&SubtreeId, &Subtree)> {
+pub(super) fn unwanted(map: &ClusterMap) -> impl Iterator<Item = (&SubtreeId, &Subtree)> {
     let parents: BTreeSet<SubtreeId> = map.subtrees.values().filter_map(|subtree| subtree.parent).collect();
     let is_optional = is_optional(map);
     map.subtrees.iter().filter(move |(id, subtree)| !parents.contains(id) && is_optional(id, subtree))
@@ -65,6 +65,7 @@ pub fn spare_subtree(map: &ClusterMap) -> Option<SpareSubtree<'_>> {
 impl<'a> Plan<'a> {
     pub(super) fn merge_idle(&mut self, reasons: &mut Vec<String>) {
         let mut merging = BTreeSet::new();
+        let before = self.merges.len();
         for (id, subtree) in unwanted(self.map) {
             let Some((parent_id, parent)) = self.mergeable_parent(*id, subtree) else { continue };
             let near = subtree.owner == parent.owner;
@@ -75,10 +76,7 @@ impl<'a> Plan<'a> {
             }
             if near && self.merges.len() < self.policy.max_merges {
                 // Each merge opens the parent anew, so there is only one merge for each parent in a round.
-                if merging.insert(parent_id)
-                    && !self.history.is_merge_requested(*id)
-                    && !self.splits.iter().any(|split| split.subtree == parent_id)
-                {
+                if merging.insert(parent_id) && self.may_request_merge(*id, parent_id) {
                     self.merges.push(*id);
                 }
             } else if !near && self.moves.is_empty() && self.is_cluster_idle() && self.is_target(parent.owner) {
@@ -87,13 +85,20 @@ impl<'a> Plan<'a> {
                 reasons.push("an idle subtree moves to the owner of its parent".to_owned());
             }
         }
-        if !self.merges.is_empty() {
+        if self.merges.len() > before {
             reasons.push("a subtree that was split off automatically is idle: it is merged into its parent".to_owned());
         }
     }
 
+    /// True unless the merge was requested already, or would end the epoch of a planned deal.
+    pub(super) fn may_request_merge(&self, id: SubtreeId, parent: SubtreeId) -> bool {
+        !self.history.is_merge_requested(id)
+            && !self.merges.contains(&id)
+            && self.deals.iter().all(|deal| deal.subtree != parent.0)
+    }
+
     /// The parent of a subtree, if none of the two is moving.
-    fn mergeable_parent(&self, id: SubtreeId, subtree: &Subtree) -> Option<(SubtreeId, &'a Subtree)> {
+    pub(super) fn mergeable_parent(&self, id: SubtreeId, subtree: &Subtree) -> Option<(SubtreeId, &'a Subtree)> {
         let parent_id = subtree.parent?;
         let parent = self.map.subtrees.get(&parent_id)?;
         let still = self.is_movable(id, subtree) && self.is_movable(parent_id, parent);

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use pando_proto::{Ino, Rank, SubtreeId, mon};
+use pando_proto::{Rank, SubtreeId, mon};
 
 use crate::map::ClusterMap;
 
 /// Maximum number of subtrees that are read from one report.
 const MAX_SUBTREES: usize = 4096;
-/// Maximum number of hot directories that are read for one subtree.
-const MAX_HOT: usize = 64;
 
 /// Load of a rank.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -29,17 +27,8 @@ pub struct SubtreeLoad {
     pub busy: u32,
     /// Operations per second.
     pub ops: f64,
-    /// Child directories of the root with the most operations, busiest first.
-    pub hot: Vec<HotDirectory>,
-}
-
-/// Load of a child directory and everything below it.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct HotDirectory {
-    /// Inode number of the directory.
-    pub dir: Ino,
-    /// Operations per second.
-    pub ops: f64,
+    /// The part of this load that a deal could give to other ranks, from 0 to 1.
+    pub divisible: f64,
 }
 
 fn rate(value: f64) -> f64 {
@@ -56,16 +45,19 @@ impl Load {
             subtrees: proto.subtrees.iter().take(MAX_SUBTREES).map(subtree).collect(),
         }
     }
+
+    /// Returns the part of the operations that moves and deals could give to other ranks, from 0 to 1.
+    pub(super) fn divisible(&self) -> f64 {
+        let all: f64 = self.subtrees.values().map(|subtree| subtree.ops).sum();
+        let largest = self.subtrees.values().map(|it| it.ops * (1.0 - it.divisible)).fold(0.0, f64::max);
+        if all > 0.0 { 1.0 - largest / all } else { 0.0 }
+    }
 }
 
 impl SubtreeLoad {
     fn from_proto(proto: &mon::SubtreeLoad) -> Self {
-        let hot =
-            proto.hot.iter().take(MAX_HOT).map(|hot| HotDirectory { dir: Ino(hot.ino), ops: rate(hot.ops_per_s) });
-        let mut hot: Vec<_> = hot.filter(|hot| hot.dir.is_valid() && hot.ops > 0.0).collect();
-        hot.sort_by(|a, b| b.ops.total_cmp(&a.ops).then(a.dir.cmp(&b.dir)));
-        hot.dedup_by_key(|hot| hot.dir);
-        Self { busy: proto.busy_permille.min(1000), ops: rate(proto.ops_per_s), hot }
+        let divisible = f64::from(proto.divisible_permille.min(1000)) / 1000.0;
+        Self { busy: proto.busy_permille.min(1000), ops: rate(proto.ops_per_s), divisible }
     }
 }
 

@@ -1,27 +1,30 @@
-//! The balancer: decides which subtrees are moved, split and merged. [`plan`] is a pure function of the map, the load
+//! The balancer: decides which subtrees are moved, divided and merged. [`plan`] is a pure function of the map, the load
 //! reports of the ranks, the policy, and the history of earlier rounds.
 //!
 //! | file | content |
 //! |---|---|
 //! | `load` | load reports of ranks |
 //! | `history` | observations from earlier rounds |
-//! | `constraints` | moves and splits that an administrator asked for: drained ranks, pins, spreads |
-//! | `balance_load` | moves and splits because a rank is nearly saturated |
+//! | `constraints` | moves that an administrator asked for: drained ranks, pins, spreads |
+//! | `balance_load` | moves and deals because a rank is nearly saturated |
+//! | `borders` | merges of subtrees whose borders many renames cross |
 //! | `idle` | merges of subtrees that are not needed any more |
 //! | `assign` | new owners for the subtrees of a rank that went down |
 //! | `short_logs` | the ranks that keep the logs of their clients short, so that a split or move is quick |
 
 mod assign;
 mod balance_load;
+mod borders;
 mod constraints;
 mod history;
 mod idle;
 mod load;
 mod short_logs;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-use pando_proto::{Epoch, Ino, Rank, SubtreeId, mon};
+use pando_proto::{Epoch, Rank, SubtreeId, mon};
 
 use crate::map::{ClusterMap, Subtree};
 use crate::settings;
@@ -31,7 +34,7 @@ pub use constraints::pinned_to;
 pub use history::History;
 pub(crate) use idle::is_automatic;
 pub use idle::{SpareSubtree, spare_subtree};
-pub use load::{HotDirectory, Load, SubtreeLoad};
+pub use load::{Load, SubtreeLoad};
 pub use short_logs::wants_short_logs;
 
 /// Upper limit of [`most_automatic_subtrees`].
@@ -62,27 +65,21 @@ pub struct Policy {
     pub mode: Mode,
     /// A rank is nearly saturated if it has work for at least this share of time, in thousandths.
     pub saturation: u32,
-    /// Load moves away from a rank only after the rank was nearly saturated for this number of rounds in a row.
+    /// Time between two rounds.
+    pub interval: Duration,
+    /// A saturated rank is relieved after this number of rounds if another rank is idle, and later if none is.
     pub confirm_rounds: u64,
-    /// The same, if the other ranks are busy too. A rank counts with its highest load of so many rounds.
-    pub patient_rounds: u64,
-    /// A rank still counts as busy for this number of rounds after its highest load has dropped.
-    pub spare_rounds: u64,
-    /// Moves must lower the load of a rank by at least this part, in percent. Otherwise they are not made.
-    pub gain_percent: u32,
     /// A subtree that has moved does not move again because of load for this number of rounds.
     pub cool_down_rounds: u64,
-    /// Number of rounds until the load reports show the effect of a move.
+    /// Number of rounds until the load reports show the effect of a move or deal.
     pub settle_rounds: u64,
-    /// If an owner has not done a split or merge after this number of rounds, the balancer requests it again.
+    /// If an owner has not done a deal or merge after this number of rounds, the balancer requests it again.
     pub retry_rounds: u64,
     /// A subtree is merged into its parent after this number of rounds without load, if both have the same owner. After
     /// four times as many rounds, the subtree moves to the owner of its parent.
     pub idle_rounds: u64,
     /// Maximum number of moves in one decision.
     pub max_moves: usize,
-    /// Maximum number of splits in one decision.
-    pub max_splits: usize,
     /// Maximum number of merges in one decision.
     pub max_merges: usize,
 }
@@ -103,29 +100,26 @@ impl Policy {
                 _ => Mode::Auto,
             },
             saturation: map.setting_u64(settings::BALANCER_SATURATION_PERMILLE).min(1000) as u32,
+            interval: Duration::from_millis(interval),
             confirm_rounds: 2.max(rounds(lease / 2)),
-            patient_rounds: 2.max(rounds(10_000)),
-            spare_rounds: rounds(50_000),
-            gain_percent: 15,
             cool_down_rounds: 3.max(rounds(10_000)).max(settle + 1),
             settle_rounds: settle,
-            retry_rounds: 3.max(rounds(lease.max(10_000))),
+            retry_rounds: 3.max(rounds(lease.max(5000))),
             // If room is short, a subtree is merged as soon as the reports show that it is idle.
             idle_rounds: if is_room_short { settle + 1 } else { 12.max(rounds(60_000)) },
             max_moves: 64,
-            max_splits: 16,
             // With many subtrees, more are merged at once: at `max_subtrees`, some renames have to wait for a merge.
             max_merges: 1 + map.subtrees.len() / 128,
         }
     }
 
-    /// The load from which on a rank is busy, in thousandths.
-    fn least_busy(&self) -> u32 {
-        self.saturation / 2
+    /// Returns the number of rounds that take at least this time.
+    fn rounds(&self, time: Duration) -> u64 {
+        time.div_duration_f64(self.interval).ceil() as u64
     }
 }
 
-/// Cause of a move or split, in the order of priority.
+/// Cause of a move, in the order of priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     /// An administrator drains the rank.
@@ -134,7 +128,7 @@ pub enum Cause {
     Pin,
     /// An administrator wants the child directories spread.
     Spread,
-    /// A rank is nearly saturated, or a subtree is idle.
+    /// A rank is nearly saturated, or a subtree is idle or has a costly border.
     Load,
 }
 
@@ -164,19 +158,6 @@ pub struct Move {
     pub reason: String,
 }
 
-/// A planned split.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Split {
-    /// Subtree that contains the directory.
-    pub subtree: SubtreeId,
-    /// Directory that becomes the root of a subtree.
-    pub dir: Ino,
-    /// Rank to which the new subtree moves as soon as it exists.
-    pub to: Option<Rank>,
-    /// Cause of the split.
-    pub cause: Cause,
-}
-
 /// Result of one round. It can be empty.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Decision {
@@ -184,8 +165,8 @@ pub struct Decision {
     pub reason: String,
     /// Moves, in the order in which they start.
     pub moves: Vec<Move>,
-    /// Directories that their owners shall split off.
-    pub splits: Vec<Split>,
+    /// Subtrees of which their owners shall give parts to other ranks.
+    pub deals: Vec<mon::Deal>,
     /// Subtrees that their owners shall merge into the parents.
     pub merges: Vec<SubtreeId>,
     /// Load of the ranks at the time of the decision.
@@ -200,8 +181,9 @@ impl Decision {
         let moves = |decision: &Self| -> Vec<_> {
             decision.moves.iter().map(|one| (one.subtree, one.from, one.to, one.cause)).collect()
         };
+        let deals = |decision: &Self| -> Vec<_> { decision.deals.iter().map(|one| (one.subtree, one.epoch)).collect() };
         self.reason == other.reason
-            && self.splits == other.splits
+            && deals(self) == deals(other)
             && self.merges == other.merges
             && moves(self) == moves(other)
     }
@@ -215,13 +197,13 @@ impl Decision {
             reason: one.reason.clone(),
             move_id: 0,
         };
-        let split = |split: &Split| mon::SplitRequest { subtree: split.subtree.0, dir: split.dir.0 };
         mon::Decision {
             at,
             map_epoch: map_epoch.0,
             reason: self.reason.clone(),
             moves: self.moves.iter().map(planned).collect(),
-            splits: self.splits.iter().map(split).collect(),
+            deals: self.deals.clone(),
+            splits: Vec::new(),
             merges: self.merges.iter().map(|id| id.0).collect(),
             ranks: self.ranks.clone(),
             times,
@@ -241,11 +223,20 @@ pub fn plan(map: &ClusterMap, loads: &BTreeMap<Rank, Load>, policy: &Policy, his
         plan.plan_pins(&mut reasons);
         plan.plan_spreads(&mut reasons);
         reasons.push(plan.balance_load());
+        plan.remove_costly_borders(&mut reasons);
         plan.merge_idle(&mut reasons);
     } else {
         reasons.push("the balancer is off (balancer_mode 0)".to_owned());
     }
+    let searched = std::mem::take(&mut plan.searched);
     let decision = plan.into_decision(&reasons);
+    for (rank, is_relieved) in searched {
+        if is_relieved {
+            history.stuck.remove(&rank)
+        } else {
+            history.stuck.insert(rank)
+        };
+    }
     history.record_requests(&decision, policy);
     decision
 }
@@ -258,14 +249,16 @@ struct Plan<'a> {
     history: &'a History,
     /// Expected load of each rank that has reported, in thousandths of its time.
     busy: BTreeMap<Rank, f64>,
-    /// Load of each rank before the moves and splits of this plan.
+    /// Load of each rank before the moves and deals of this plan.
     busy_before: BTreeMap<Rank, f64>,
     /// Expected owner of each subtree.
     placed: BTreeMap<SubtreeId, Rank>,
     /// Load of each subtree, in thousandths of its rank's time.
     weights: BTreeMap<SubtreeId, f64>,
     moves: Vec<Move>,
-    splits: Vec<Split>,
+    deals: Vec<mon::Deal>,
+    /// The saturated ranks for which relief was sought, and whether any was found.
+    searched: Vec<(Rank, bool)>,
     merges: Vec<SubtreeId>,
 }
 
@@ -276,7 +269,7 @@ impl<'a> Plan<'a> {
         let busy = reported.map(|(rank, load)| (*rank, f64::from(load.busy))).collect();
         let placed = map.subtrees.iter().map(|(id, subtree)| (*id, subtree.owner)).collect();
         let weights = load::weights(map, loads);
-        let (moves, splits, merges) = (Vec::new(), Vec::new(), Vec::new());
+        let (moves, deals, merges) = (Vec::new(), Vec::new(), Vec::new());
         let mut plan = Self {
             map,
             loads,
@@ -287,7 +280,8 @@ impl<'a> Plan<'a> {
             placed,
             weights,
             moves,
-            splits,
+            deals,
+            searched: Vec::new(),
             merges,
         };
         for (id, subtree) in map.subtrees.iter().filter(|(_, subtree)| subtree.move_id != 0) {
@@ -349,17 +343,6 @@ impl<'a> Plan<'a> {
         self.moves.push(Move { subtree: id, from, to, cause, reason });
     }
 
-    /// True if the limits allow another split.
-    fn has_room_for_splits(&self) -> bool {
-        self.splits.len() < self.policy.max_splits
-            && self.map.subtrees.len() + self.splits.len() < most_automatic_subtrees(self.map)
-    }
-
-    /// Root directories of all subtrees.
-    fn roots(&self) -> BTreeSet<Ino> {
-        self.map.subtrees.values().map(|subtree| subtree.root).collect()
-    }
-
     fn predict_gain(&self) -> Option<mon::Gain> {
         // A gain of less than 1 % is noise.
         let relieved = self.busy_before.iter().filter(|(rank, before)| **before - self.busy(**rank) >= 10.0);
@@ -387,14 +370,7 @@ impl<'a> Plan<'a> {
             subtrees: self.map.subtrees.values().filter(|subtree| subtree.owner == *rank).count() as u32,
         };
         let ranks = self.loads.iter().map(figure).collect();
-        Decision {
-            reason: reasons.join("; "),
-            moves: self.moves,
-            splits: self.splits,
-            merges: self.merges,
-            ranks,
-            gain,
-        }
+        Decision { reason: reasons.join("; "), moves: self.moves, deals: self.deals, merges: self.merges, ranks, gain }
     }
 }
 

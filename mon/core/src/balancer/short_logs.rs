@@ -2,24 +2,35 @@
 //!
 //! A split or move waits until the rank has run the logs of all clients, which takes longest when the rank is saturated
 //! and needs the change most. Short logs end that wait sooner, but cost throughput, because each commit and each
-//! acknowledgement then covers fewer entries. So a rank asks for them only while another rank could take some of its
-//! load.
+//! acknowledgement then covers fewer entries. So a rank asks for them only while it has load to give, and another
+//! rank could take it.
 
 use pando_proto::Rank;
 
-use super::{Mode, Policy};
+use super::balance_load::LEAST_GAIN;
+use super::{History, Load, Mode, Policy};
 use crate::map::ClusterMap;
 
-/// Returns true if a rank should ask for short logs. `busy` returns the recent load of a rank in thousandths, or `None`
-/// if the rank has not reported one.
-pub fn wants_short_logs(map: &ClusterMap, policy: &Policy, rank: Rank, busy: impl Fn(Rank) -> Option<u32>) -> bool {
-    let Some(own) = busy(rank).filter(|own| *own >= policy.saturation) else { return false };
+/// Another rank has room if its load is at most this part of the saturated rank's.
+const ROOM_BELOW: f64 = 0.7;
+
+/// Returns true if a rank should ask for short logs. `load_of` returns the recent report of a rank, if there is one.
+pub fn wants_short_logs<'a>(
+    map: &ClusterMap,
+    policy: &Policy,
+    history: &History,
+    rank: Rank,
+    load_of: impl Fn(Rank) -> Option<&'a Load>,
+) -> bool {
+    let Some(own) = load_of(rank).filter(|own| own.busy >= policy.saturation) else { return false };
     let mut targets = map.ranks.iter().filter(|(other, info)| **other != rank && info.up && !info.draining);
     // A drain moves the subtrees in each mode of the balancer, however busy the other ranks are.
     if map.ranks.get(&rank).is_some_and(|info| info.draining) {
         return targets.next().is_some();
     }
-    // A move has to lower the load by `gain_percent`, and must not make its destination busier than its source.
-    let highest = own * 100_u32.saturating_sub(2 * policy.gain_percent) / 100;
-    policy.mode != Mode::Off && targets.any(|(other, _)| busy(*other).is_some_and(|load| load <= highest))
+    let has_room = |other: &Load| f64::from(other.busy) <= f64::from(own.busy) * ROOM_BELOW;
+    policy.mode != Mode::Off
+        && !history.stuck.contains(&rank)
+        && own.divisible() >= LEAST_GAIN
+        && targets.any(|(other, _)| load_of(*other).is_some_and(has_room))
 }

@@ -1,5 +1,6 @@
 //! Tests of single decisions, and of many rounds with a model of directories and their load.
 
+use pando_proto::Ino;
 use pando_proto::ids::ROOT_SUBTREE;
 use proptest::prelude::*;
 
@@ -8,6 +9,7 @@ use crate::command::*;
 use crate::invariants;
 
 mod assign;
+mod borders;
 mod constraints;
 mod load;
 mod short_logs;
@@ -48,6 +50,7 @@ impl World {
             let register = RegisterRank { rank, boot_id: vec![1], address: "mds:1".into() };
             map.apply(&Command::RegisterRank(register)).unwrap();
         }
+        map.feature_level = crate::FEATURE_LEVEL;
         let (parents, demands, split_at) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (policy, history) = (policy(), History::default());
         Self { map, policy, history, parents, demands, noise: 0.0, lags: false, split_at, round: 0 }
@@ -89,20 +92,41 @@ impl World {
         own.map(|(id, _)| self.demand_of(*id)).sum()
     }
 
-    /// Returns the child directories of a subtree's root, each with the wanted load of the subtree below it.
-    fn hot(&self, id: SubtreeId, scale: f64) -> Vec<mon::HotDirectory> {
+    /// Returns the directories with load below the root of a subtree, the busiest first.
+    fn busy_dirs(&self, id: SubtreeId) -> Vec<(Ino, f64)> {
         let root = self.map.subtrees[&id].root;
-        let mut hot: BTreeMap<Ino, f64> = BTreeMap::new();
-        for (dir, demand) in self.demands.iter().filter(|(dir, _)| self.subtree_of(**dir) == id && **dir != root) {
-            let mut at = *dir;
-            while self.parents[&at] != root {
-                at = self.parents[&at];
-            }
-            *hot.entry(at).or_default() += demand * scale;
+        let mut dirs: Vec<_> = self.demands.clone().into_iter().collect();
+        dirs.retain(|(dir, demand)| *demand > 0.0 && *dir != root && self.subtree_of(*dir) == id);
+        dirs.sort_by(|a, b| b.1.total_cmp(&a.1));
+        dirs
+    }
+
+    /// Gives each directory to the share with the most room, as an owner does.
+    fn deal(&mut self, deal: &mon::Deal) {
+        let id = SubtreeId(deal.subtree);
+        let part = |share: &mon::Share| (share.rank, f64::from(share.permille) * self.demand_of(id) / 1000.0);
+        let mut rooms: Vec<(u32, f64)> = deal.shares.iter().map(part).collect();
+        rooms.push((deal.from, self.demand_of(id) - rooms.iter().map(|room| room.1).sum::<f64>()));
+        let give = |(dir, demand): (Ino, f64)| {
+            let most = rooms.iter_mut().max_by(|a, b| a.1.total_cmp(&b.1)).unwrap();
+            most.1 -= demand;
+            let split = mon::SplitSubtreeRequest {
+                parent: id.0,
+                parent_epoch: deal.epoch,
+                root_ino: dir.0,
+                parent_dir: self.parents[&dir].0,
+                name: dir.0.to_string().into(),
+                automatic: true,
+                ..Default::default()
+            };
+            mon::DealtDirectory { split: Some(split), owner: most.0, permille: 0 }
+        };
+        let directories: Vec<_> = self.busy_dirs(id).into_iter().map(give).collect();
+        if directories.iter().any(|one| one.owner != deal.from) {
+            let first = self.map.next_subtree_id;
+            self.apply(Command::DealSubtree(mon::DealSubtreeRequest { directories }));
+            self.split_at.extend((first..self.map.next_subtree_id).map(|id| (SubtreeId(id), self.round)));
         }
-        hot.into_iter()
-            .map(|(dir, ops)| mon::HotDirectory { ino: dir.0, name: bytes::Bytes::new(), ops_per_s: ops })
-            .collect()
     }
 
     fn jitter(&self, seed: u64) -> f64 {
@@ -123,9 +147,11 @@ impl World {
                     subtree: id.0,
                     ops_per_s: share,
                     busy_permille: (share * 0.8) as u32,
-                    cached_inodes: 0,
-                    hot: self.hot(*id, scale),
-                    usage: None,
+                    divisible_permille: self
+                        .busy_dirs(*id)
+                        .first()
+                        .map_or(0, |(_, most)| (1000.0 - most / self.demand_of(*id) * 1000.0) as u32),
+                    ..Default::default()
                 }
             });
             let load = mon::RankLoad {
@@ -176,8 +202,8 @@ impl World {
             assert_eq!(self.map.subtrees[&one.subtree].owner, one.from);
             self.relocate(one.subtree, one.to);
         }
-        for split in decision.splits.iter().filter(|split| split.cause.is_allowed(mode)) {
-            self.split(split.subtree, split.dir, true);
+        for deal in decision.deals.iter().filter(|_| mode == Mode::Auto) {
+            self.deal(deal);
         }
         for id in decision.merges.iter().filter(|_| mode == Mode::Auto) {
             let child = self.map.subtrees[id].clone();
@@ -200,7 +226,7 @@ impl World {
     fn rest(&mut self, rounds: u32) {
         for _ in 0..rounds {
             let decision = self.step();
-            assert!(decision.moves.is_empty() && decision.splits.is_empty(), "{decision:?}\n{:?}", self.busy());
+            assert!(decision.moves.is_empty() && decision.deals.is_empty(), "{decision:?}\n{:?}", self.busy());
         }
     }
 }
@@ -228,7 +254,6 @@ fn with_subtrees(ranks: u32, demands: &[f64], owner: impl Fn(usize) -> u32) -> W
 
 #[test]
 fn invalid_load_reports_are_ignored() {
-    let hot = |ino, ops_per_s| mon::HotDirectory { ino, name: bytes::Bytes::new(), ops_per_s };
     let report = mon::RankLoad {
         busy_permille: u32::MAX,
         ops_per_s: f64::NAN,
@@ -238,8 +263,8 @@ fn invalid_load_reports_are_ignored() {
                 ops_per_s: f64::INFINITY,
                 busy_permille: u32::MAX,
                 cached_inodes: u64::MAX,
-                hot: vec![hot(0, 1.0), hot(1 << 63, 1.0), hot(77, f64::NAN), hot(78, -1.0), hot(79, 5.0), hot(80, 9.0)],
-                usage: None,
+                divisible_permille: u32::MAX,
+                ..Default::default()
             },
             mon::SubtreeLoad { subtree: 999, busy_permille: 1000, ops_per_s: -5.0, ..Default::default() },
         ],
@@ -247,8 +272,7 @@ fn invalid_load_reports_are_ignored() {
     };
     let load = Load::from_proto(&report);
     assert_eq!((load.busy, load.ops), (1000, 0.0));
-    let dirs: Vec<u64> = load.subtrees[&SubtreeId(1)].hot.iter().map(|hot| hot.dir.0).collect();
-    assert_eq!((load.subtrees[&SubtreeId(1)].ops, dirs), (0.0, vec![80, 79]));
+    assert_eq!(load.subtrees[&SubtreeId(1)], SubtreeLoad { busy: 1000, ops: 0.0, divisible: 1.0 });
     let mut world = with_dirs(2, &[1.0]);
     // The report of a rank that does not exist is ignored too.
     let loads = BTreeMap::from([(Rank(0), load.clone()), (Rank(77), load)]);

@@ -29,6 +29,21 @@ pub struct SplitSubtree {
     pub automatic: bool,
 }
 
+impl From<pando_proto::mon::SplitSubtreeRequest> for SplitSubtree {
+    fn from(request: pando_proto::mon::SplitSubtreeRequest) -> Self {
+        Self {
+            parent: request.parent,
+            parent_epoch: request.parent_epoch,
+            root: request.root_ino,
+            parent_dir: request.parent_dir,
+            name: request.name.to_vec(),
+            path_hint: request.path_hint.to_vec(),
+            adopted: request.adopted,
+            automatic: request.automatic,
+        }
+    }
+}
+
 /// See [`Command::StartMove`](super::Command::StartMove).
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct StartMove {

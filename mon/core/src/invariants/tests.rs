@@ -120,7 +120,10 @@ fn check_lineage_step(before: &ClusterMap, after: &ClusterMap) -> Check {
             continue;
         };
         let raised = before.subtrees.get(&parent).is_some_and(|old| old.epoch < epoch);
-        let known = after.subtrees.get(&parent).is_some_and(|new| new.epoch == epoch && new.owner == subtree.owner);
+        let can_be_dealt_to = after.supports(crate::Feature::Deals)
+            && after.ranks.get(&subtree.owner).is_some_and(|rank| rank.up && !rank.draining);
+        let known = after.subtrees.get(&parent);
+        let known = known.is_some_and(|new| new.epoch == epoch && (new.owner == subtree.owner || can_be_dealt_to));
         require(raised && known, "a split raises both epochs (R11)", detail)?;
         let listed = after.lineage.iter().any(|entry| entry.child == *id && entry.parent == parent && !entry.merged);
         require(listed, "a split is in the lineage (R10)", detail)?;

@@ -53,13 +53,13 @@ fn why(subtree: &mon::Subtree, decisions: &[mon::Decision]) -> Explanation {
         return Explanation { since: None, text };
     }
     let split_from = SubtreeId(subtree.split_from);
-    let found = if subtree.last_move == 0 { split_off(subtree, decisions) } else { moved(subtree, decisions) };
+    let found = if subtree.last_move == 0 { dealt(subtree, decisions) } else { moved(subtree, decisions) };
     let unknown = match subtree {
         _ if found.is_some() => String::new(),
         mon::Subtree { last_move: 0, split_from: 0, .. } => {
             "nobody moved it: it is still on the cluster's first rank".into()
         }
-        mon::Subtree { last_move: 0, .. } => format!("it was split off from {split_from} there, and never moved"),
+        mon::Subtree { last_move: 0, .. } => format!("it was split off from {split_from}, and never moved"),
         mon::Subtree { last_move, .. } => format!(
             "it was moved there by hand, or for a reason that is no longer in the balancer's log (move {last_move}, \
              from map epoch {last_move} on)"
@@ -77,11 +77,19 @@ fn moved(subtree: &mon::Subtree, decisions: &[mon::Decision]) -> Option<Explanat
     })
 }
 
-fn split_off(subtree: &mon::Subtree, decisions: &[mon::Decision]) -> Option<Explanation> {
-    let it = |split: &&mon::SplitRequest| (split.subtree, split.dir) == (subtree.split_from, subtree.root_ino);
-    decisions.iter().find_map(|decision| {
-        let split = decision.splits.iter().find(it)?;
-        let text = format!("the balancer had it split off from {}: {}", SubtreeId(split.subtree), decision.reason);
+fn dealt(subtree: &mon::Subtree, decisions: &[mon::Decision]) -> Option<Explanation> {
+    let mut deals = decisions.iter().flat_map(|decision| decision.deals.iter().map(move |deal| (decision, deal)));
+    deals.find_map(|(decision, deal)| {
+        let piece = deal.pieces.iter().find(|piece| piece.subtree == subtree.id)?;
+        let (share, parent, from) = (f64::from(piece.permille) / 10.0, SubtreeId(deal.subtree), Rank(deal.from));
+        let rates = decision.gain.and_then(|gain| Some((gain.ops_per_s_before, gain.ops_per_s_realized?)));
+        let gain =
+            rates.map(|(before, after)| format!("; all ranks then did {after:.0} operations/s instead of {before:.0}"));
+        let text = format!(
+            "{from} was near saturation, and dealt it to {} with {share:.1} % of the load of {parent}{}",
+            Rank(piece.rank),
+            gain.unwrap_or_default()
+        );
         Some(Explanation { since: Some(decision.at), text })
     })
 }
@@ -117,8 +125,15 @@ mod tests {
     fn without_a_decision_the_map_gives_the_explanation() {
         let subtree = mon::Subtree { id: 7, owner: 2, split_from: 3, root_ino: 55, ..mon::Subtree::default() };
         assert!(why(&subtree, &[decision(1, 9, 9)]).text.contains("split off from subtree.3"));
-        let split = mon::SplitRequest { subtree: 3, dir: 55 };
-        let decided = mon::Decision { at: 5, splits: vec![split], reason: "hot".into(), ..mon::Decision::default() };
+        let pieces = vec![mon::Piece { subtree: 7, path: "/a".into(), rank: 2, permille: 42 }];
+        let deals = vec![mon::Deal { subtree: 3, pieces, ..mon::Deal::default() }];
+        let gain = Some(mon::Gain { ops_per_s_before: 10.0, ops_per_s_realized: Some(55.0), ..mon::Gain::default() });
+        let decided = mon::Decision { at: 5, deals, gain, ..mon::Decision::default() };
+        assert_eq!(
+            why(&subtree, std::slice::from_ref(&decided)).text,
+            "mds.0 was near saturation, and dealt it to mds.2 with 4.2 % of the load of subtree.3; all ranks then did 55 \
+             operations/s instead of 10"
+        );
         assert_eq!(why(&subtree, std::slice::from_ref(&decided)).since, Some(5));
         assert_eq!(why(&mon::Subtree { last_move: 9, ..subtree }, &[decided]).since, None, "it moved since");
         assert!(why(&mon::Subtree::default(), &[]).text.contains("first rank"));

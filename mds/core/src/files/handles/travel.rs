@@ -15,7 +15,7 @@ use crate::Namespace;
 use crate::api::{Context, Fetch};
 use crate::files::object_writers::WriterEnd;
 use crate::operation::interrupt::OpResult;
-use crate::operation::view::{MAX_FETCHES, View};
+use crate::operation::view::{MAX_DEPTH, MAX_FETCHES, View};
 
 impl Handles {
     /// Returns true if a handle has come from the previous owner, and its session has not named it yet.
@@ -103,20 +103,22 @@ impl Namespace {
         unused
     }
 
-    /// Returns the open inodes that belong to `dir` when it is split off. An orphan stays where it has lost its name.
+    /// Returns the open inodes that belong to one of `roots` when these are split off, each with its root. An orphan stays
+    /// where it has lost its name.
     ///
     /// # Errors
     /// Records that are not in memory: fetch and install them, then ask again.
-    pub fn open_inodes_below(&mut self, dir: Ino) -> Result<BTreeSet<Ino>, SmallVec<Fetch, 2>> {
+    pub fn open_inodes_below(&mut self, roots: &BTreeSet<Ino>) -> Result<BTreeMap<Ino, Ino>, SmallVec<Fetch, 2>> {
         let open: BTreeSet<Ino> = self.handles.all().map(|(.., handle)| handle.ino).collect();
-        let (ctx, mut parents) = (Context::default(), BTreeMap::new());
-        let (mut below, mut missing) = (BTreeSet::new(), SmallVec::new());
+        let ctx = Context::default();
+        let mut known = roots.iter().map(|root| (*root, Some(*root))).chain([(self.config.root, None)]).collect();
+        let (mut below, mut missing) = (BTreeMap::new(), SmallVec::new());
         for ino in open {
             let mut view = View::new(self, &ctx);
             // A transaction may be under way before the freeze. The answer that counts is given after it.
             view.ignore_locks = true;
-            if is_below(&mut view, dir, ino, &mut parents).unwrap_or(false) {
-                below.insert(ino);
+            if let Ok(Some(root)) = root_of(&mut view, ino, &mut known) {
+                below.insert(ino, root);
             }
             missing.extend(view.missing.into_iter().filter(|fetch| !missing.contains(fetch)).collect::<Vec<_>>());
             if missing.len() >= MAX_FETCHES {
@@ -127,16 +129,19 @@ impl Namespace {
     }
 }
 
-/// Returns true if an inode is `dir`, or has its primary name below it. `parents` has the answers for directories.
-fn is_below(view: &mut View<'_>, dir: Ino, ino: Ino, parents: &mut BTreeMap<Ino, bool>) -> OpResult<bool> {
-    if ino == dir || ino == view.root() {
-        return Ok(ino == dir);
-    }
-    let Some(parent) = view.try_inode(ino)?.filter(|inode| !inode.dead).map(|inode| Ino(inode.parent)) else {
-        return Ok(false);
+/// Returns the new root that is an inode, or lies above its primary name. `known` has the answers for directories.
+fn root_of(view: &mut View<'_>, ino: Ino, known: &mut BTreeMap<Ino, Option<Ino>>) -> OpResult<Option<Ino>> {
+    let (mut at, mut passed) = (ino, Vec::new());
+    let root = loop {
+        if let Some(root) = known.get(&at) {
+            break *root;
+        }
+        match view.try_inode(at)? {
+            Some(inode) if !inode.dead && passed.len() < MAX_DEPTH as usize => at = Ino(inode.parent),
+            _ => break None,
+        }
+        passed.push(at);
     };
-    if let Some(known) = parents.get(&parent) {
-        return Ok(*known);
-    }
-    view.is_below(dir, parent).inspect(|found| _ = parents.insert(parent, *found))
+    known.extend(passed.into_iter().map(|dir| (dir, root)));
+    Ok(root)
 }

@@ -157,7 +157,7 @@ impl Forest {
         self.cancel_export(parent);
         self.drain(parent);
         let below = loop {
-            match self.at(parent).ns.open_inodes_below(root) {
+            match self.at(parent).ns.open_inodes_below(&[root].into()) {
                 Ok(below) => break below,
                 Err(fetches) => self.fetch(parent, &fetches, Some(SPLIT_WAITER)),
             }
@@ -166,8 +166,8 @@ impl Forest {
         };
         self.at(parent).ns.unpin(SPLIT_WAITER);
         let (mut of_parent, mut of_child) = (self.open_files(parent), self.open_files(parent));
-        of_parent.handles.retain(|handle| !below.contains(&Ino(handle.ino)));
-        of_child.handles.retain(|handle| below.contains(&Ino(handle.ino)));
+        of_parent.handles.retain(|handle| !below.contains_key(&Ino(handle.ino)));
+        of_child.handles.retain(|handle| below.contains_key(&Ino(handle.ino)));
         assert!(self.at(parent).ns.is_unblocked());
         let child = self.split_in_map(parent, (parent_dir, root), id, &adopted);
         self.map.insert(child, Entry { root, id, parent: Some((parent, parent_dir)), route: 1 });
@@ -178,9 +178,9 @@ impl Forest {
         let mut old = self.served.remove(&parent).unwrap().ns;
         let (old, new) = if warm {
             let before = old.usage();
-            let mut splitting = old.begin_split(root, config);
+            let mut splitting = old.begin_split(&[root], &config);
             while old.split_slice(&mut splitting, 3) {}
-            let new = old.finish_split(splitting);
+            let new = old.finish_split(splitting).remove(0);
             old.begin_epoch();
             let after = old.usage().inodes + new.usage().inodes;
             assert!(after <= before.inodes, "nothing is in both");

@@ -19,6 +19,17 @@ fn up(id: u32, incarnation: u64) -> Command {
     Command::RankUp(daemon(id, incarnation))
 }
 
+/// Deals directories of the root, each with its first owner.
+fn deal(parent: u64, parent_epoch: u64, pieces: &[(u64, u32)]) -> Command {
+    use pando_proto::mon::{DealSubtreeRequest, DealtDirectory, SplitSubtreeRequest};
+    let directory = |&(root_ino, owner): &(u64, u32)| {
+        let name = root_ino.to_string().into();
+        let split = SplitSubtreeRequest { parent, parent_epoch, root_ino, parent_dir: 1, name, ..Default::default() };
+        DealtDirectory { split: Some(split), owner, permille: 0 }
+    };
+    Command::DealSubtree(DealSubtreeRequest { directories: pieces.iter().map(directory).collect() })
+}
+
 fn split(parent: u64, parent_epoch: u64, root: u64, adopted: &[u64]) -> Command {
     Command::SplitSubtree(SplitSubtree {
         parent,

@@ -107,10 +107,32 @@ fn spread_directories_are_distributed_with_and_without_load() {
         world.apply(Command::DrainRank(DrainRank { rank: 1, draining: false }));
         world.step();
         assert_eq!(dealt(&world).iter().max(), Some(&14));
-        // Load does not change the distribution.
-        world.demands.values_mut().take(14).for_each(|demand| *demand = 500.0);
-        world.rest(20);
     }
+}
+
+fn spread_over_two_ranks() -> World {
+    let mut world = with_subtrees(2, &[0.0; 8], |number| number as u32 % 2);
+    world.apply(Command::SpreadSubtree(SpreadSubtree { subtree: ROOT_SUBTREE.0, spread: true }));
+    world.rest(3);
+    world
+}
+
+#[test]
+fn load_moves_the_children_of_a_spread_directory_for_good() {
+    let mut world = spread_over_two_ranks();
+    world.demands.extend([1001, 1003, 1005, 1007].map(|dir| (Ino(dir), 300.0)));
+    (0..6).for_each(|_| drop(world.step()));
+    assert_eq!(world.busy(), [600, 600]);
+    world.rest(100);
+}
+
+#[test]
+fn r21_a_child_that_was_fetched_for_its_removal_is_not_spread_again() {
+    let mut world = spread_over_two_ranks();
+    let fetched = [1001, 1003, 1005].map(|dir| world.subtree_of(Ino(dir)));
+    fetched.iter().for_each(|id| world.relocate(*id, Rank(0)));
+    (0..50).for_each(|_| drop(world.step()));
+    assert!(fetched.iter().all(|id| world.map.subtrees[id].owner == Rank(0)));
 }
 
 #[test]
@@ -155,12 +177,12 @@ fn mode_off_plans_nothing_and_mode_manual_only_records() {
     assert!(first.reason.ends_with("(balancer_mode 1: not done)"), "{}", first.reason);
     assert!(second.is_like(&first), "{first:?} {second:?}");
     assert_eq!(world.demand_on(0), 1200.0);
-    // Splits are only recorded too.
+    // Deals are only recorded too.
     let mut world = with_dirs(2, &[600.0, 600.0]);
     world.policy.mode = Mode::Manual;
     world.step();
     let (first, second) = (world.step(), world.step());
-    assert!(!first.splits.is_empty() && second.is_like(&first), "{first:?} {second:?}");
+    assert!(!first.deals.is_empty() && second.is_like(&first), "{first:?} {second:?}");
 }
 
 #[test]

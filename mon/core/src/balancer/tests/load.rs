@@ -1,4 +1,4 @@
-//! Moves and splits because of load, and cases in which nothing should happen.
+//! Moves and deals because of load, and cases in which nothing should happen.
 
 use super::*;
 
@@ -18,59 +18,49 @@ fn sixteen_equal_directories_are_spread_over_three_ranks_and_then_rest() {
 }
 
 #[test]
-fn directories_are_split_off_once_and_move_in_the_next_round() {
-    let mut world = with_dirs(3, &[300.0; 16]);
-    world.lags = true;
-    world.plan();
-    let splits = world.plan().splits;
-    assert_eq!(splits.len(), 15, "the last directory has the subtree to itself");
-    assert!(splits.iter().map(|split| split.to.is_some()).eq((0..15).map(|number| number < 10)), "ten leave first");
-    world.demands.insert(Ino(1015), 900.0);
-    assert_eq!(world.plan().splits, [], "the owner is still at the first ones");
-    let first = world.split(ROOT_SUBTREE, splits[0].dir, true);
-    let moves = world.step().moves;
-    assert_eq!(moves.iter().map(|one| (one.subtree, Some(one.to))).collect::<Vec<_>>(), [(first, splits[0].to)]);
-    world.plan();
-    world.relocate(first, Rank(0));
-    assert_eq!(world.plan().moves, [], "an administrator has moved it back");
+fn a_saturated_rank_gets_one_deal_with_a_share_for_each_other_rank() {
+    let mut world = with_dirs(6, &[300.0; 24]);
+    assert_eq!(world.plan().deals, []);
+    let deals = world.plan().deals;
+    let shares = (1..6).map(|rank| mon::Share { rank, permille: 167 }).collect();
+    assert_eq!(deals, [mon::Deal { subtree: 1, epoch: 1, from: 0, shares, pieces: vec![] }]);
+    for _ in 1..world.policy.retry_rounds {
+        assert_eq!(world.plan().deals, [], "the owner is still at it");
+    }
+    assert_eq!(world.plan().deals[0].shares, [mon::Share { rank: 5, permille: 500 }], "nothing may have fit");
+    assert!((0..50).all(|_| world.plan().deals.is_empty()), "the owner finds nothing to deal");
+    world.deal(&deals[0]);
+    assert!((0..6).all(|rank| world.demand_on(rank) == 1200.0));
+    world.rest(50);
 }
 
 #[test]
-fn directories_keep_their_destinations_while_a_slow_owner_splits_them_off() {
+fn r56_nothing_is_dealt_before_all_daemons_can_do_that() {
     let mut world = with_dirs(3, &[300.0; 16]);
-    world.plan();
-    for split in world.plan().splits {
-        for _ in 0..world.policy.retry_rounds / 2 {
-            assert_eq!(world.plan().splits, [], "the owner is still at the first ones");
-        }
-        let subtree = world.split(ROOT_SUBTREE, split.dir, true);
-        world.step();
-        assert_eq!(world.map.subtrees[&subtree].owner, split.to.unwrap_or(Rank(0)));
+    world.map.feature_level = 4;
+    world.rest(10);
+    assert!(world.plan().reason.contains("until all daemons are updated"));
+}
+
+#[test]
+fn a_rank_that_returns_gets_its_share() {
+    for dirs in [15, 60] {
+        let mut world = with_dirs(6, &vec![9000.0 / dirs as f64; dirs]);
+        world.apply(Command::DrainRank(DrainRank { rank: 5, draining: true }));
+        (0..10).for_each(|_| drop(world.step()));
+        world.apply(Command::DrainRank(DrainRank { rank: 5, draining: false }));
+        (0..10).for_each(|_| drop(world.step()));
+        assert!(world.busy().iter().all(|busy| *busy >= 900), "{dirs}: {:?}", world.busy());
     }
 }
 
 #[test]
-fn a_rank_keeps_no_more_than_its_part_of_directories_that_it_has_served_unevenly() {
-    let served = [470, 444, 434, 319, 318, 311, 307, 302, 298, 280, 276, 221, 175, 168, 160, 145];
-    let mut world = with_dirs(3, &served.map(f64::from));
-    world.plan();
-    let splits = world.plan().splits;
-    let count = |rank| splits.iter().filter(|split| split.to == Some(Rank(rank))).count();
-    let mut counts = [16 - count(1) - count(2), count(1), count(2)];
-    counts.sort_unstable();
-    assert_eq!(counts, [5, 5, 6]);
-}
-
-#[test]
-fn a_brief_peak_moves_nothing_to_a_rank_that_was_busy_within_a_minute() {
-    for (pause, moves) in [(20, false), (70, true)] {
-        let mut world = with_subtrees(2, &[150.0; 8], |number| number as u32 % 2);
-        world.rest(3);
-        world.demands.values_mut().for_each(|demand| *demand = 1.0);
-        world.rest(pause);
-        world.demands.extend([1000, 1002, 1004, 1006].map(|number| (Ino(number), 300.0)));
-        assert_eq!((0..5).any(|_| !world.step().moves.is_empty()), moves, "{pause}");
-    }
+fn a_small_imbalance_has_to_last_longer_than_a_large_one() {
+    let rounds = |other: f64| {
+        let mut world = with_subtrees(2, &[[100.0; 10], [other / 10.0; 10]].concat(), |number| number as u32 / 10);
+        (1..30).find(|_| !world.step().moves.is_empty())
+    };
+    assert_eq!([0.0, 450.0, 720.0, 950.0].map(rounds), [Some(2), Some(3), Some(7), None]);
 }
 
 #[test]
@@ -86,17 +76,6 @@ fn directories_that_are_too_busy_to_move_are_searched_for_smaller_ones() {
         world.step();
     }
     assert!(world.demand_on(0) <= 800.0, "{:?}", world.busy());
-}
-
-#[test]
-fn nothing_moves_to_a_saturated_rank_whose_clients_pause() {
-    let mut world = with_subtrees(2, &[300.0; 8], |number| number as u32 % 2);
-    world.rest(3);
-    for number in [1001, 1003, 1005, 1007] {
-        world.demands.insert(Ino(number), 1.0);
-    }
-    world.rest(world.policy.patient_rounds as u32 - 2);
-    assert!(!world.step().moves.is_empty(), "that is more than a pause");
 }
 
 #[test]
@@ -160,7 +139,7 @@ fn one_round_of_high_load_causes_no_move() {
             *demand = if round % 2 == 0 { 100.0 } else { 10.0 };
         }
         let decision = world.step();
-        assert!(decision.moves.is_empty() && decision.splits.is_empty(), "{decision:?}");
+        assert!(decision.moves.is_empty() && decision.deals.is_empty(), "{decision:?}");
     }
 }
 
@@ -173,14 +152,14 @@ fn nothing_is_split_when_there_are_very_many_subtrees() {
     for number in 0..most_automatic_subtrees(&world.map) as u64 {
         world.map.subtrees.insert(SubtreeId(100 + number), Subtree { root: Ino(100_000 + number), ..one.clone() });
     }
-    for (subtrees, most) in [(world.map.subtrees.clone(), 0), ([(ROOT_SUBTREE, root)].into(), 15)] {
+    for (subtrees, most) in [(world.map.subtrees.clone(), 0), ([(ROOT_SUBTREE, root)].into(), 1)] {
         world.map.subtrees = subtrees;
         world.history = History::default();
-        let mut splits = 0;
+        let mut deals = 0;
         for _ in 0..3 {
-            splits += plan(&world.map, &loads, &world.policy, &mut world.history).splits.len();
+            deals += plan(&world.map, &loads, &world.policy, &mut world.history).deals.len();
         }
-        assert_eq!(splits, most);
+        assert_eq!(deals, most);
     }
 }
 
@@ -192,7 +171,7 @@ fn a_single_hot_directory_does_not_move_from_rank_to_rank() {
         world.step();
     }
     world.rest(50);
-    assert_eq!(world.plan().reason, "a rank is near saturation, but no move and no split would help much");
+    assert!(world.plan().reason.contains("its load cannot be divided"));
     assert_eq!(world.map.subtrees[&world.subtree_of(Ino(1000))].owner, Rank(0));
 }
 
@@ -259,6 +238,8 @@ fn a_moving_subtree_counts_at_its_destination() {
     world.step();
     let on_its_way = world.subtree_of(Ino(1000));
     world.apply(Command::StartMove(StartMove { subtree: on_its_way.0, to: 1, to_merge: false }));
+    // Otherwise nothing more is planned before the move has ended.
+    world.policy.confirm_rounds = 0;
     let decision = world.plan();
     assert!(decision.moves.iter().all(|one| one.subtree != on_its_way), "{decision:?}");
     assert_eq!(decision.moves.len(), 1, "two of four are enough: {decision:?}");
@@ -288,7 +269,7 @@ proptest! {
             let decision = world.step();
             moves += decision.moves.len();
             if round >= 40 {
-                late += decision.moves.len() + decision.splits.len();
+                late += decision.moves.len() + decision.deals.len();
             }
         }
         // Errors in the reports may delay an improvement, and must not cause moves back and forth.

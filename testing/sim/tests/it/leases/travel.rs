@@ -1,4 +1,4 @@
-//! Open files and locks of a stopped client, while their subtree is split, merged or moved (R19, R33, R49).
+//! Open files and locks of a stopped client, while their subtree is split, dealt, merged or moved (R19, R33, R49).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,6 +23,8 @@ const STRIDE: u64 = 32;
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Change {
     Split,
+    /// D goes to rank 0, and T becomes a subtree of rank 1.
+    Deal,
     Merge,
     Move,
 }
@@ -39,6 +41,11 @@ impl World {
         cluster.split_to(c, "/far", 0).await.unwrap();
         if change == Change::Merge {
             cluster.split(c, D).await.unwrap();
+        }
+        if change == Change::Deal {
+            // A directory that is new may be that of a short job.
+            sleep(20 * SECOND).await;
+            set(c, "balancer_mode", 1).await;
         }
         assert_eq!(try_lock(a, X, true).await, None);
         for (fd, path) in OPEN.into_iter().enumerate().take(if is_silent { 3 } else { 4 }) {
@@ -66,6 +73,10 @@ impl World {
         let World { cluster, c, .. } = self;
         match change {
             Change::Split => drop(cluster.split(c, D).await.unwrap()),
+            Change::Deal => {
+                c.mon().unwrap().admin().spread_subtree(self.subtree, true).await.unwrap();
+                cluster.until("both are dealt", || c.map().children(self.subtree).count() == 2).await.unwrap();
+            }
             Change::Merge => cluster.merge(c, cluster.subtree_of(c, D).await.unwrap()).await.unwrap(),
             Change::Move => self.move_to(2).await,
         }
@@ -93,11 +104,17 @@ impl World {
 
 #[test]
 fn r19_a_planned_change_does_not_wait_for_a_stopped_client() {
-    for change in [Change::Split, Change::Merge, Change::Move] {
+    for change in [Change::Split, Change::Deal, Change::Merge, Change::Move] {
         for is_silent in [false, true] {
             scenario(async move |world @ World { c, .. }| {
                 world.stop_a_with_open_files(change, is_silent).await;
-                takes(..SECOND, world.make(change)).await;
+                // The owner looks for directories to spread once in a second.
+                takes(..SECOND * if change == Change::Deal { 2 } else { 1 }, world.make(change)).await;
+                if change == Change::Deal {
+                    let owners =
+                        c.map().children(world.subtree).map(|(_, it)| (it.owner.0, it.last_move)).collect::<Vec<_>>();
+                    assert_eq!(owners, [(0, 0), (1, 0)]);
+                }
                 // The files go on to a third subtree.
                 takes(..SECOND, c.rename(HELD[0], "/far/held-0")).await.unwrap();
                 takes(..SECOND, c.rename(HELD[1], "/far/held-1")).await.unwrap();
@@ -171,8 +188,8 @@ fn crash_at(change: Change, host: &'static str, step: u64) -> bool {
 fn r19_open_files_and_locks_survive_a_crash_at_each_step_of_a_planned_change() {
     let stride = crate::number("PANDO_SIM_STRIDE").unwrap_or(STRIDE);
     let first = crate::number("PANDO_SIM_FIRST").unwrap_or(0) % stride;
-    for (change, host) in [(Change::Split, RANK), (Change::Merge, RANK), (Change::Move, RANK), (Change::Move, "mds-2")]
-    {
+    let sources = [Change::Split, Change::Deal, Change::Merge, Change::Move].map(|change| (change, RANK));
+    for (change, host) in sources.into_iter().chain([(Change::Deal, "mds-0"), (Change::Move, "mds-2")]) {
         let mut step = first;
         while crash_at(change, host, step) {
             step += stride;

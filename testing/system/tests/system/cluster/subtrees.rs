@@ -299,6 +299,40 @@ async fn survivors_take_over_what_a_dead_rank_served() {
     cluster.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: .ci/run runs it"]
+async fn the_balancer_deals_deep_directories_with_their_open_files() {
+    let cluster = with_cluster(ranks_with_default_leases(3), |cluster, client| async move {
+        let admin = cluster.admin().admin();
+        let dirs = ["/a/b/c/0", "/a/b/c/1", "/a/b/c/2", "/a/b/c/3", "/a/b/c/4", "/a/b/c/5"];
+        let mut open = Vec::new();
+        for dir in dirs {
+            let path = format!("{dir}/open");
+            client.create_dir_all(dir).await.unwrap();
+            client.write(&path, dir).await.unwrap();
+            open.push(client.open(&path).await.unwrap());
+        }
+        let workers = Workers::start(&cluster, &dirs).await;
+        admin.set_setting("balancer_interval_millis", "200").await.unwrap();
+        admin.set_setting("balancer_saturation_permille", "20").await.unwrap();
+        let pieces = async || {
+            let deals = admin.list_decisions(0).await.unwrap().into_iter().flat_map(|decision| decision.deals);
+            deals.flat_map(|deal| deal.pieces).filter(|piece| piece.rank != 0).collect::<Vec<_>>()
+        };
+        wait_until_async("directories have left", async || !pieces().await.is_empty()).await;
+        assert!(pieces().await.iter().all(|piece| dirs.contains(&piece.path.as_str())), "{:?}", pieces().await);
+        workers.progress(50).await;
+        for (dir, file) in dirs.into_iter().zip(open) {
+            client.remove_file(format!("{dir}/open")).await.unwrap();
+            assert_eq!(file.read_at(0, 100).await.unwrap(), dir);
+        }
+        workers.finish().await;
+        cluster
+    })
+    .await;
+    cluster.shutdown().await;
+}
+
 /// Returns the number of child subtrees of `parent` at each rank.
 async fn dealt(cluster: &LocalCluster, parent: SubtreeId) -> BTreeMap<u32, usize> {
     let mut counts = BTreeMap::new();
@@ -405,9 +439,8 @@ async fn a_client_that_is_dropped_at_the_end_of_main_ends_its_session() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "slow: .ci/run runs it"]
 async fn a_session_that_others_wait_for_is_shown_and_can_be_ended() {
-    let cluster = with_cluster(ranks_with_default_leases(2), |cluster, client| async move {
+    let cluster = with_cluster(ranks_with_default_leases(2), |mut cluster, client| async move {
         quiet(&cluster).await;
-        let admin = cluster.admin().admin();
         for dir in ["/from", "/to"] {
             client.create_dir(dir).await.unwrap();
             split(&client, dir).await.unwrap();
@@ -415,8 +448,9 @@ async fn a_session_that_others_wait_for_is_shown_and_can_be_ended() {
         client.write("/from/f", "f").await.unwrap();
         // This client never sends anything, like one that was killed.
         let (dead, _) = cluster.admin().register_client("a client that was killed").await.unwrap();
-        let from = owner(&client, "/from").await.0;
-        admin.move_subtree(from, Rank(1), true).await.unwrap();
+        // Only a failover makes the next owner wait for it.
+        fail_rank(&mut cluster, 0).await;
+        let admin = cluster.admin().admin();
         let awaited = loop {
             let sessions = admin.list_sessions().await.unwrap();
             let one = sessions.into_iter().find(|one| one.client_id == dead.0).expect("it is listed");
@@ -448,8 +482,8 @@ async fn a_session_that_others_wait_for_is_shown_and_can_be_ended() {
         wait_until_async("the verdict forgets the session", async || !verdict().await.contains(&cure)).await;
         assert!(admin.list_sessions().await.unwrap().iter().all(|one| one.client_id != dead.0));
         admin.evict_session(dead).await.expect("idempotent");
-        let rank = admin.list_sessions().await.unwrap().into_iter().find(|one| one.of_rank).expect("ranks have some");
-        let refused = admin.evict_session(pando_proto::ClientId(rank.client_id)).await.unwrap_err();
+        let rank = client.map().sessions.iter().find(|(_, one)| one.rank == Some(Rank(1))).map(|(id, _)| *id);
+        let refused = admin.evict_session(rank.expect("ranks have some")).await.unwrap_err();
         assert_eq!(refused.reason, Reason::InUse, "{refused}");
         cluster
     })

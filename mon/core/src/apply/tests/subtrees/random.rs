@@ -10,6 +10,8 @@ pub(in crate::apply::tests) fn any_subtree_command() -> impl Strategy<Value = Co
     prop_oneof![
         4 => (id.clone(), mostly_true(), 20..32u64, adopted)
             .prop_map(|(parent, epoch, root, adopted)| split(parent, epoch, root, &adopted)),
+        2 => (id.clone(), mostly_true(), prop::collection::vec((20..40u64, rank.clone()), 0..4))
+            .prop_map(|(parent, epoch, pieces)| deal(parent, epoch, &pieces)),
         3 => (id.clone(), mostly_true(), mostly_true()).prop_map(|(child, epoch, parent)| merge(child, epoch, parent)),
         6 => (id.clone(), rank.clone()).prop_map(|(subtree, to)| start(subtree, to)),
         6 => (id.clone(), rank.clone(), mostly_true(), mostly_true())
@@ -46,6 +48,13 @@ pub(in crate::apply::tests) fn aim(map: &ClusterMap, command: Command) -> Comman
             let fits = |id: &u64| *id >= 6 || subtree(*id).parent == Some(SubtreeId(parent));
             let adopted = split.adopted.into_iter().map(pick).filter(fits).collect();
             Command::SplitSubtree(SplitSubtree { parent, parent_epoch, adopted, ..split })
+        }
+        Command::DealSubtree(mut dealt) => {
+            for split in dealt.directories.iter_mut().flat_map(|directory| &mut directory.split) {
+                split.parent = pick(split.parent);
+                split.parent_epoch = or(split.parent_epoch, subtree(split.parent).epoch.0);
+            }
+            Command::DealSubtree(dealt)
         }
         Command::StartMove(start) => Command::StartMove(StartMove { subtree: pick(start.subtree), ..start }),
         Command::MergeSubtree(merge) => {
@@ -122,6 +131,10 @@ impl EndedEpochs {
     fn check(&self, command: &Command, map: &ClusterMap) {
         let (id, epoch) = match command {
             Command::SplitSubtree(split) => (split.parent, split.parent_epoch),
+            Command::DealSubtree(dealt) => {
+                let first = dealt.directories.first().and_then(|first| first.split.as_ref());
+                first.map_or((0, 0), |split| (split.parent, split.parent_epoch))
+            }
             Command::MergeSubtree(merge) => (merge.child, merge.child_epoch),
             Command::CommitMove(commit) => (commit.subtree, commit.epoch),
             _ => return,
@@ -144,8 +157,12 @@ proptest! {
 
     #[test]
     #[ignore = "slow: .ci/run runs it"]
-    fn random_commands_keep_the_tree(commands in prop::collection::vec(any_rank_command(), 0..120)) {
+    fn random_commands_keep_the_tree(
+        commands in prop::collection::vec(any_rank_command(), 0..120),
+        level in prop_oneof![Just(0), Just(crate::FEATURE_LEVEL)],
+    ) {
         let mut map = with_ranks(3);
+        map.feature_level = level;
         step(&mut map, &client(200)).unwrap();
         let (mut move_outcomes, mut over) = (MoveOutcomes::default(), EndedEpochs::default());
         for command in commands {

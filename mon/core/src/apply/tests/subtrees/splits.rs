@@ -252,3 +252,28 @@ fn lineage() -> Lineage {
         is_settled: false,
     }
 }
+
+#[test]
+fn r11_a_deal_happens_whole_and_once_or_not_at_all() {
+    let mut map = with_ranks(3);
+    let dealt = deal(ROOT, 1, &[(50, 1), (51, 2), (52, 9), (53, 0)]);
+    assert_eq!(step(&mut map, &dealt), Err(CommandError::Unsupported));
+    map.feature_level = crate::FEATURE_LEVEL;
+    step(&mut map, &drain(2, true)).unwrap();
+    let limit = |most: &str| Command::SetSetting(SetSetting { name: "max_subtrees".into(), value: most.into() });
+    step(&mut map, &limit("4")).unwrap();
+    assert!(matches!(step(&mut map, &dealt), Err(CommandError::InUse(_))));
+    step(&mut map, &limit("9")).unwrap();
+    for wrong in [deal(ROOT, 1, &[]), deal(ROOT, 1, &[(50, 1), (50, 2)]), deal(ROOT, 2, &[(50, 1)])] {
+        step(&mut map, &wrong).unwrap_err();
+    }
+    let done = step(&mut map, &dealt).unwrap();
+    assert_eq!(done.value, CommandValue::Subtree(SubtreeId(2)));
+    let owners: Vec<u32> = map.subtrees.values().map(|subtree| subtree.owner.0).collect();
+    assert_eq!(owners, [0, 1, 0, 0, 0], "neither a drained nor an unknown rank gets one");
+    assert_eq!((tree(&map, ROOT).epoch.0, tree(&map, 5).split_from), (2, Some((SubtreeId(ROOT), Epoch(2)))));
+    assert_eq!(step(&mut map, &dealt), Ok(done));
+    for other in [deal(ROOT, 1, &[(50, 1), (54, 2)]), deal(ROOT, 2, &[(54, 1), (51, 2)])] {
+        assert!(matches!(step(&mut map, &other), Err(CommandError::Invalid(_))));
+    }
+}
