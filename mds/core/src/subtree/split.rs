@@ -14,16 +14,16 @@ pub struct Splitting {
 }
 
 impl Namespace {
-    /// Begins to move the cached records of each root, and of everything below it, to a new namespace with `config`. No
-    /// root lies below another. Until [`finish_split`](Self::finish_split) this namespace runs no operations, and all its
-    /// batches are durable.
-    pub fn begin_split(&mut self, roots: &[Ino], config: &Config) -> Splitting {
+    /// Begins to move cached records to a new namespace for each of `configs`: those of its root, and of everything below
+    /// that. No root lies below another. Until [`finish_split`](Self::finish_split) this namespace runs no operations, and
+    /// all its batches are durable.
+    pub fn begin_split(&mut self, configs: Vec<Config>) -> Splitting {
         debug_assert!(self.cache.is_clean(), "R11: drained before a split");
         self.heat.traffic.forget_load();
-        let mut namespaces: Vec<_> =
-            roots.iter().map(|root| Namespace::new(Config { root: *root, ..config.clone() })).collect();
+        let roots: Vec<Ino> = configs.iter().map(|config| config.root).collect();
+        let mut namespaces: Vec<_> = configs.into_iter().map(Namespace::new).collect();
         let others = namespaces.iter_mut().map(|namespace| &mut namespace.cache);
-        let cache_split = self.cache.begin_split(self.config.root, roots, others);
+        let cache_split = self.cache.begin_split(self.config.root, &roots, others);
         Splitting { namespaces, cache_split }
     }
 

@@ -413,7 +413,7 @@ fn r18_a_file_is_given_away_when_the_end_of_its_last_cut_is_durable() {
     rig.ok(resize("f", 200));
     rig.flush();
     let child = Ino(rig.stat("b").ino);
-    let mut splitting = rig.ns.begin_split(&[child], &config());
+    let mut splitting = rig.ns.begin_split(vec![Config { root: child, ..config() }]);
     while rig.ns.split_slice(&mut splitting, 64) {}
     drop(rig.ns.finish_split(splitting));
     let roots = BTreeMap::from([(Ino::ROOT, ROOT_SUBTREE), (child, CHILD)]);

@@ -126,10 +126,13 @@ impl OwnershipChange {
     async fn split_cache(&self, points: &[SplitPoint], first: SubtreeId, epoch: Epoch) -> Option<WarmCache> {
         self.await_map(epoch).await;
         let Released { namespace: mut whole, mut open_files, .. } = ask(&self.address, Release).await.ok()?;
-        let (deps, roots) = (&self.context.deps, Vec::<Ino>::from_iter(points.iter().map(|point| point.ino)));
-        let own = Ownership { subtree: first, epoch: Epoch(1), root: *roots.first()? };
-        let config = own.namespace_config(&deps.map.current(), self.context.actors.memory.budget());
-        let mut splitting = whole.begin_split(&roots, &config);
+        let deps = &self.context.deps;
+        let budget = self.context.actors.memory.budget();
+        let config = |(point, subtree): (&SplitPoint, u64)| {
+            let own = Ownership { subtree: SubtreeId(subtree), epoch: Epoch(1), root: point.ino };
+            own.namespace_config(&deps.map.current(), budget)
+        };
+        let mut splitting = whole.begin_split(points.iter().zip(first.0..).map(config).collect());
         while whole.split_slice(&mut splitting, NODES_PER_SLICE) {
             tokio::task::yield_now().await;
         }
@@ -138,7 +141,7 @@ impl OwnershipChange {
         for ((mut namespace, open_files), child) in parts.zip((first.0..).map(SubtreeId)) {
             if ownership(&map, child, deps.rank, deps.incarnation).is_some() {
                 namespace.begin_epoch();
-                self.context.warm_caches.put_split_off(child, WarmCache { epoch: own.epoch, namespace, open_files });
+                self.context.warm_caches.put_split_off(child, WarmCache { epoch: Epoch(1), namespace, open_files });
             } else {
                 discard_cache(namespace);
             }

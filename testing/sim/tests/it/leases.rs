@@ -64,6 +64,7 @@ fn scenario(run: impl AsyncFnOnce(&World) + Send + 'static) {
 }
 
 fn scenario_with(tick: Duration, run: impl AsyncFnOnce(&World) + Send + 'static) {
+    pando_rpc::log_to_stderr("off");
     let director = script("script", async |cluster| {
         let c = cluster.connect().await?;
         set(&c, "inline_limit", INLINE_BYTES).await;

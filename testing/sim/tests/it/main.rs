@@ -306,6 +306,7 @@ fn in_a_child(test: &str, seed: u64) -> Result<Sum, String> {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
+    pando_rpc::log_to_stderr("off");
     // In this run the balancer is on. The two runs overlap, as those of all other tests do.
     let other = std::thread::spawn(|| run(Plan::short(9)));
     let (first, second) = (run(Plan::short(9)), other.join().unwrap());

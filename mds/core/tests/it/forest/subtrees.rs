@@ -178,7 +178,7 @@ impl Forest {
         let mut old = self.served.remove(&parent).unwrap().ns;
         let (old, new) = if warm {
             let before = old.usage();
-            let mut splitting = old.begin_split(&[root], &config);
+            let mut splitting = old.begin_split(vec![config]);
             while old.split_slice(&mut splitting, 3) {}
             let new = old.finish_split(splitting).remove(0);
             old.begin_epoch();

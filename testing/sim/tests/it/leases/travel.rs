@@ -190,9 +190,9 @@ fn r19_open_files_and_locks_survive_a_crash_at_each_step_of_a_planned_change() {
     let first = crate::number("PANDO_SIM_FIRST").unwrap_or(0) % stride;
     let sources = [Change::Split, Change::Deal, Change::Merge, Change::Move].map(|change| (change, RANK));
     for (change, host) in sources.into_iter().chain([(Change::Deal, "mds-0"), (Change::Move, "mds-2")]) {
-        let mut step = first;
-        while crash_at(change, host, step) {
-            step += stride;
-        }
+        // The first message has the number 1.
+        let steps = (first + 1..).step_by(stride as usize);
+        let crashes = steps.take_while(|step| crash_at(change, host, *step)).count();
+        assert!(crashes > 0 || first > 0, "{host} has sent no message in a {change:?}");
     }
 }
