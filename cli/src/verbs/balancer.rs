@@ -100,10 +100,10 @@ fn deal_lines(deal: &mon::Deal) -> Vec<String> {
     let heading = format!("    deal {} of {}{state}", SubtreeId(deal.subtree), Rank(deal.from));
     let line = |share: &mon::Share| {
         let pieces = deal.pieces.iter().filter(|piece| piece.rank == share.rank);
-        let wanted = format!("      {} to {}", output::share_text(share.permille), Rank(share.rank));
+        let wanted = format!("      {} was to get {}", Rank(share.rank), output::share_text(share.permille));
         let paths: Vec<&str> = pieces.clone().map(|piece| piece.path.as_str()).collect();
         let got = output::share_text(pieces.map(|piece| piece.permille).sum());
-        if paths.is_empty() { wanted } else { format!("{wanted}, which got {got}: {}", paths.join(", ")) }
+        if paths.is_empty() { wanted } else { format!("{wanted}, and got {got}: {}", paths.join(", ")) }
     };
     std::iter::once(heading).chain(deal.shares.iter().map(line)).collect()
 }

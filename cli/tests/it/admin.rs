@@ -38,8 +38,8 @@ fn a_decision_is_shown_with_its_figures() {
         lines[3..],
         [
             "    deal subtree.1 of mds.0",
-            "      33 % to mds.1, which got 30 %: /a, /b/c",
-            "      1 % to mds.2",
+            "      mds.1 was to get 33 %, and got 30 %: /a, /b/c",
+            "      mds.2 was to get 1 %",
             "    merge subtree.4 into its parent"
         ]
     );
