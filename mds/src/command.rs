@@ -12,8 +12,8 @@ pub(crate) enum SubtreeCommand {
     Split { target: Target, automatic: bool, reply: CommandReply },
     /// Split these directories off at once, as far as they can become subtrees.
     Deal(Vec<Dealt>, CommandReply),
-    /// Merge the subtree into its parent.
-    Merge(CommandReply),
+    /// Merge the subtree into its parent. `can_wait` is true if only the balancer wants that (R40).
+    Merge { can_wait: bool, reply: CommandReply },
 }
 
 /// A directory of a deal.

@@ -25,8 +25,8 @@ mod store;
 pub(crate) use actor::deps::ActorDeps;
 pub(crate) use actor::messages::{
     AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, ChooseDeal, DirectoryLocation, Export, ExportStep,
-    FindShortLived, Freeze, FreezeToken, HolderRequest, KeptAlive, ListOpenFiles, MapChanged, Part, Release, Released,
-    Repair, ResolveDirectory, SplitPoint, Stop, Submit, Synchronize, Thaw, ask,
+    FindShortLived, FindSleepingWriter, Freeze, FreezeToken, HolderRequest, KeptAlive, ListOpenFiles, MapChanged, Part,
+    Release, Released, Repair, ResolveDirectory, SplitPoint, Stop, Submit, Synchronize, Thaw, ask,
 };
 pub(crate) use actor::scheduler::Scheduler;
 pub(crate) use actor::{Launch, Subtree};

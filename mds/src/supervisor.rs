@@ -365,7 +365,7 @@ impl SubtreeSupervisor {
                     self.warm = warm;
                 }
                 Some(command) = commands.recv() => match command {
-                    SubtreeCommand::Split { reply, .. } | SubtreeCommand::Deal(_, reply) | SubtreeCommand::Merge(reply)
+                    SubtreeCommand::Split { reply, .. } | SubtreeCommand::Deal(_, reply) | SubtreeCommand::Merge { reply, .. }
                         if running.is_some() =>
                     {
                         let _ = reply.send(Err(busy(self.subtree)));
@@ -377,8 +377,8 @@ impl SubtreeSupervisor {
                     SubtreeCommand::Deal(directories, reply) => {
                         running = Some(self.begin_change(own, address, |change| deal(change, directories, reply)));
                     }
-                    SubtreeCommand::Merge(reply) => {
-                        running = Some(self.begin_change(own, address, |change| merge(change, reply)));
+                    SubtreeCommand::Merge { can_wait, reply } => {
+                        running = Some(self.begin_change(own, address, |change| merge(change, can_wait, reply)));
                     }
                 },
             }

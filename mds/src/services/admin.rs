@@ -87,7 +87,7 @@ impl Subtrees {
         }
         let here = Target::default();
         let handle = self.0.served(subtree).ok_or_else(|| not_here(&self.0, subtree, &here))?;
-        run_command(&handle.control, SubtreeCommand::Merge).await
+        run_command(&handle.control, |reply| SubtreeCommand::Merge { can_wait: false, reply }).await
     }
 
     async fn take_import(&self, mut frames: Streaming<ImportFrame>) -> Result<u64, Error> {

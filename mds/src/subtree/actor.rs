@@ -51,9 +51,9 @@ use self::jobs::Jobs;
 use self::load_report::LoadReport;
 use self::map_view::MapView;
 use self::messages::{
-    AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, ChooseDeal, Event, Export, FindShortLived, Freeze,
-    HolderRequest, KeptAlive, ListOpenFiles, MapChanged, Release, Repair, ResolveDirectory, Stop, Submit, Synchronize,
-    Thaw,
+    AttachHolder, Call, CheckBudget, CheckCounted, CheckKept, ChooseDeal, Event, Export, FindShortLived,
+    FindSleepingWriter, Freeze, HolderRequest, KeptAlive, ListOpenFiles, MapChanged, Release, Repair, ResolveDirectory,
+    Stop, Submit, Synchronize, Thaw,
 };
 use self::replies::Replies;
 use self::scheduler::Registration;
@@ -187,6 +187,8 @@ impl Subtree {
         let Launch { own, map, opened, warm, open_files, control } = launch;
         let budget = deps.memory.budget();
         let mut namespace = warm.unwrap_or_else(|| Namespace::new(own.namespace_config(&map, budget)));
+        let is_own = (namespace.config().subtree, namespace.config().root) == (own.subtree, own.root);
+        assert!(is_own, "R11: the cache of another subtree");
         namespace.set_budget(budget);
         namespace.age_traffic(deps.clock.wall_nanos());
         for record in &opened.transactions {
@@ -319,6 +321,7 @@ handlers!(subtree,
     Stop: Stop(reason) => subtree.stop(reason),
     Freeze: freeze => subtree.drive_freezer(FreezeEvent::Freeze(freeze)),
     Thaw: Thaw(token) => subtree.drive_freezer(FreezeEvent::Thaw(token)),
+    FindSleepingWriter: FindSleepingWriter(reply) => reply.send(subtree.leases.sleeping_writer(subtree.deps.clock.boottime())),
     ListOpenFiles: ListOpenFiles(reply) => reply.send(subtree.open_files()),
     Release: release => subtree.release_cache(release),
     ResolveDirectory: search => subtree.resolve_directory(search),

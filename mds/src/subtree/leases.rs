@@ -30,8 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pando_mds_core::api::Reads;
-use pando_mds_core::leases::LeaseTable;
-use pando_mds_core::leases::LogInos;
+use pando_mds_core::leases::{EXCLUSIVE_LEASE_TIME, LeaseTable, LogInos};
 use pando_proto::mds::LogRecord;
 use pando_proto::mds::lease_event::Event as Outgoing;
 use pando_proto::rights::Right;
@@ -117,6 +116,13 @@ impl Leases {
     pub fn has_exclusive_on(&self, is_meant: impl Fn(Ino) -> bool) -> bool {
         let mut dirs = self.holders.keys().flat_map(|client| self.table.exclusive_dirs_of(*client));
         !self.awaited.is_empty() || dirs.any(is_meant)
+    }
+
+    /// Returns a session that may have unsent changes, and would soon lose them to a freeze because it is silent (R40).
+    pub fn sleeping_writer(&self, now: Duration) -> Option<ClientId> {
+        let is_asleep = |holder: &Holder| !holder.is_revoked && now > holder.last_heard() + EXCLUSIVE_LEASE_TIME / 2;
+        let mut writers = self.holders.iter().filter(|(client, _)| self.table.exclusive_count(**client) > 0);
+        writers.find(|(_, holder)| is_asleep(holder)).map(|(client, _)| *client)
     }
 
     /// Returns the granted leases.

@@ -66,7 +66,8 @@ async fn run_all(registry: &SubtreeRegistry, mut hints: mpsc::UnboundedReceiver<
         if merging.is_terminated()
             && let Some(subtree) = merges.pop_first()
         {
-            merging.set(request_with_retry(registry, subtree, MERGE_TIMEOUT, SubtreeCommand::Merge).fuse());
+            let merge = |reply| SubtreeCommand::Merge { can_wait: true, reply };
+            merging.set(request_with_retry(registry, subtree, MERGE_TIMEOUT, merge).fuse());
         }
         let outcome = tokio::select! {
             biased;

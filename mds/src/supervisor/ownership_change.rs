@@ -25,7 +25,7 @@ use pando_rpc::Retry;
 use super::context::RankContext;
 use crate::backends::Io;
 use crate::ownership::Ownership;
-use crate::subtree::{Freeze, FreezeToken, Subtree, Thaw, ask};
+use crate::subtree::{FindSleepingWriter, Freeze, FreezeToken, Subtree, Thaw, ask};
 pub(super) use deal::deal;
 pub(super) use merge::merge;
 pub(super) use move_subtree::{millis, move_subtree, wanted_move};
@@ -36,6 +36,8 @@ pub(super) use split::split;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(12);
 /// Longest wait for spills and truncations to end, so that the subtree can be frozen.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time between two checks for a sleeping client, while a change that can wait recalls the leases.
+const SLEEPER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Delay before a proposal without an answer is repeated.
 const PROPOSAL_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Longest wait for the map that contains an accepted proposal.
@@ -119,6 +121,14 @@ fn is_definite(error: &Error) -> bool {
     matches!(error.reason, StaleEpoch | InvalidRequest | InUse | UnknownId | TooLarge)
 }
 
+/// Refuses a change while a silent client may have unsent changes in the subtree (R40).
+async fn check_no_sleeping_writer(address: &Addr<Subtree>) -> Result<(), Error> {
+    let Some(client) = ask(address, FindSleepingWriter).await? else { return Ok(()) };
+    let message =
+        format!("{client} does not answer, and would lose its unsent changes: wait until its session has ended");
+    Err(Error::new(Reason::InUse, message))
+}
+
 /// Guard of a frozen subtree. The subtree thaws when the guard is dropped, unless [`Self::commit_freeze`] was called.
 struct FreezeGuard {
     address: Addr<Subtree>,
@@ -133,6 +143,18 @@ impl FreezeGuard {
         retry
             .run(|error: &Error| error.reason == Reason::Unavailable, || Self::try_new(address, purges_may_go_on))
             .await
+    }
+
+    /// Freezes the subtree for a change that can wait. Gives up before a silent client loses its leases (R40).
+    async fn sparing_sleepers(address: &Addr<Subtree>, purges_may_go_on: bool) -> Result<Self, Error> {
+        check_no_sleeping_writer(address).await?;
+        let mut freezing = std::pin::pin!(Self::new(address, purges_may_go_on));
+        loop {
+            match tokio::time::timeout(SLEEPER_CHECK_INTERVAL, &mut freezing).await {
+                Ok(frozen) => return frozen,
+                Err(_) => check_no_sleeping_writer(address).await?,
+            }
+        }
     }
 
     async fn try_new(address: &Addr<Subtree>, purges_may_go_on: bool) -> Result<Self, Error> {

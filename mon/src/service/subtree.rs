@@ -96,7 +96,11 @@ impl AwaitedMove {
         if subtree.move_id == self.move_id {
             return None;
         }
-        let message = format!("the move was given up: {} is at {}", self.subtree, subtree.owner);
+        let message = format!(
+            "the move was given up: {} is at {}, whose log has the cause. If a mount that writes there does not answer, \
+             wait until its session has ended",
+            self.subtree, subtree.owner
+        );
         Some(Err(Error::new(Reason::StaleEpoch, message).with_epoch(subtree.epoch.0)))
     }
 

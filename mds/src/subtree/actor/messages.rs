@@ -102,6 +102,9 @@ pub(crate) struct Freeze {
     pub purges_may_go_on: bool,
 }
 
+/// Asks for a silent session that may have unsent changes (R40).
+pub(crate) struct FindSleepingWriter(pub oneshot::Sender<Option<ClientId>>);
+
 /// Ends a freeze, if it has this token.
 pub(crate) struct Thaw(pub FreezeToken);
 

@@ -55,6 +55,8 @@ pub(super) struct OpenRecall {
     pub began: Duration,
     /// The time since which something waits for the recall. `None` if only the client has asked for it.
     pub needed_since: Option<Duration>,
+    /// Only a freeze waits for it, and that may be given up.
+    pub is_for_freeze: bool,
     /// The time at which the leases end without an answer. `None` if one of them is exclusive.
     pub deadline: Option<Duration>,
 }
@@ -109,6 +111,11 @@ impl Holder {
     /// Returns the time since which something waits for an exclusive lease of the client.
     pub fn needed_since(&self) -> Option<Duration> {
         self.recalls.values().filter(|it| it.deadline.is_none()).filter_map(|it| it.needed_since).min()
+    }
+
+    /// Returns the time of the last sign of life (R40).
+    pub fn last_heard(&self) -> Duration {
+        self.heard.max(self.time.renewed_at())
     }
 
     /// Returns the number of events that the client has not received yet.

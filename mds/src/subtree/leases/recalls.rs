@@ -131,8 +131,10 @@ impl Leases {
         self.send_recalls(client, dirs, end, now);
         let Some(holder) = self.holders.get_mut(&client) else { return };
         for recall in holder.recalls.values_mut() {
-            if recall.needed_since.is_none() && recall.dirs.iter().any(|dir| needed.contains(dir)) {
-                recall.needed_since = Some(now);
+            let is_news = recall.needed_since.is_none() || recall.is_for_freeze && !end.ends_all;
+            if is_news && recall.dirs.iter().any(|dir| needed.contains(dir)) {
+                recall.needed_since.get_or_insert(now);
+                recall.is_for_freeze = end.ends_all;
             }
         }
     }
@@ -157,8 +159,16 @@ impl Leases {
         let is_optional = deadline.is_none() && !end.is_for_others;
         let numbers = dirs.iter().map(|dir| dir.0).collect();
         let recall = Recall { id: self.last_recall, dirs: numbers, keeps_shared, is_optional, keeps_copy, ends_all };
-        let open =
-            OpenRecall { dirs, keeps_shared, keeps_copy, is_for_request, began: now, needed_since: None, deadline };
+        let open = OpenRecall {
+            dirs,
+            keeps_shared,
+            keeps_copy,
+            is_for_request,
+            began: now,
+            needed_since: None,
+            is_for_freeze: false,
+            deadline,
+        };
         holder.recalls.insert(recall.id, open);
         self.send(client, Reads::new(), Event::Recall(recall));
     }

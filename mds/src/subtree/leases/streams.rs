@@ -262,14 +262,20 @@ impl Leases {
         }
         let is_awaited = self.awaited.contains(&client);
         let has_ended = !conditions.map.session_is_live(client);
+        if !conditions.is_freezing {
+            holder
+                .recalls
+                .values_mut()
+                .filter(|recall| recall.is_for_freeze)
+                .for_each(|recall| recall.needed_since = None);
+        }
         let needed_since = holder.needed_since();
         if needed_since.is_some_and(|since| now > since.max(holder.warned_at) + SLOW_RECALL_TIME) {
             holder.warned_at = now;
             tracing::warn!(%client, "operations wait for the changes of a client: check the OSDs, or evict the session");
         }
         let is_needed = is_awaited || holder.is_revoked || needed_since.is_some();
-        let heard = holder.heard.max(holder.time.renewed_at());
-        let is_silent = now > (heard + EXCLUSIVE_LEASE_TIME).max(holder.time.shared_until());
+        let is_silent = now > (holder.last_heard() + EXCLUSIVE_LEASE_TIME).max(holder.time.shared_until());
         if is_needed && is_silent || is_awaited && has_ended {
             self.revoke(client, "the rank has not heard from this client for too long");
             self.await_silent_holder(client, None, &conditions.map);

@@ -50,7 +50,7 @@ impl OwnershipChange {
         }
         self.find_open_inodes(&mut points).await?;
         let began = Instant::now();
-        let guard = FreezeGuard::new(&self.address, false).await?;
+        let guard = FreezeGuard::sparing_sleepers(&self.address, false).await?;
         let drained = began.elapsed();
         let (mut directories, mut points, mut bytes) = (Vec::new(), Vec::new(), 0);
         for (Dealt { to, permille, .. }, point) in self.resolve_all(wanted).await {

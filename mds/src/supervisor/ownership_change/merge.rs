@@ -26,8 +26,8 @@ use crate::supervisor::warm_caches::WarmCache;
 const MAX_REPORTED_MERGES: usize = 4096;
 
 /// Merges the subtree into its parent, and sends the result to the requester.
-pub(crate) async fn merge(change: OwnershipChange, reply: CommandReply) -> Option<WarmCache> {
-    let result = change.merge().await;
+pub(crate) async fn merge(change: OwnershipChange, can_wait: bool, reply: CommandReply) -> Option<WarmCache> {
+    let result = change.merge(can_wait).await;
     if let Err(error) = &result {
         tracing::info!(subtree = %change.own.subtree, %error, "a merge was refused");
     }
@@ -49,7 +49,7 @@ fn parent_to_merge_into(map: &ClusterMap, id: SubtreeId) -> Result<SubtreeId, Er
 
 impl OwnershipChange {
     /// Merges the subtree into its parent subtree. The parent is then opened with the caches of both.
-    async fn merge(&self) -> Result<(SubtreeId, Epoch), Error> {
+    async fn merge(&self, can_wait: bool) -> Result<(SubtreeId, Epoch), Error> {
         // R14: the obstacle may have been removed a moment ago.
         if parent_to_merge_into(&self.context.deps.map.current(), self.own.subtree).is_err() {
             self.context.deps.backends.mons.await_newest_map().await?;
@@ -68,7 +68,11 @@ impl OwnershipChange {
         if map.cover_lost_by_merge(self.own.subtree) > 0 {
             self.keep_empty_root().await?;
         }
-        let child_guard = FreezeGuard::new(&self.address, true).await?;
+        let freeze = async |address| match can_wait {
+            true => FreezeGuard::sparing_sleepers(address, true).await,
+            false => FreezeGuard::new(address, true).await,
+        };
+        let child_guard = freeze(&self.address).await?;
         self.check_without_remains().await?;
         ask(&self.address, CheckCounted).await??;
         let kept_through = ask(&self.address, CheckKept).await?;
@@ -76,7 +80,7 @@ impl OwnershipChange {
             return Err(Error::new(Reason::Unavailable, "a snapshot or an entry has come before the merge: try again"));
         }
         // R96: the parent reads the totals of the child while it drains, so the child comes first.
-        let parent_guard = FreezeGuard::new(&parent_handle.address, true).await?;
+        let parent_guard = freeze(&parent_handle.address).await?;
         let name = |map: &ClusterMap| {
             let found = map.subtrees.get(&self.own.subtree);
             found.map(|found| (found.parent, found.parent_dir, found.name.clone()))

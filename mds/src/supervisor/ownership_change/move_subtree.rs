@@ -14,7 +14,7 @@ use pando_proto::{Error, Rank, Reason};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::{FreezeGuard, OwnershipChange, propose_definite, propose_until_accepted};
+use super::{FreezeGuard, OwnershipChange, check_no_sleeping_writer, propose_definite, propose_until_accepted};
 use crate::ownership::Ownership;
 use crate::subtree::{Export, ExportStep, ListOpenFiles, Part, ask};
 use crate::supervisor::warm_caches::WarmCache;
@@ -172,6 +172,7 @@ impl OwnershipChange {
         let to = to.ok_or_else(|| Error::new(Reason::Unavailable, format!("{} is down", wanted.to)))?;
         let transfer =
             CacheTransfer { change: self, wanted, address: &to.address, frames: Cell::new(0), items: Cell::new(0) };
+        check_no_sleeping_writer(&self.address).await?;
         // Before the freeze, the destination has the whole cache and nearly all later changes.
         let began = Instant::now();
         // A saturated rank needs relief soon. The destination can read the bodies from the OSDs.
@@ -192,7 +193,7 @@ impl OwnershipChange {
         (timings.rounds_took, timings.round_items) =
             (began.elapsed().saturating_sub(timings.copy), transfer.items.take());
         let began = Instant::now();
-        let guard = FreezeGuard::new(&self.address, true).await?;
+        let guard = FreezeGuard::sparing_sleepers(&self.address, true).await?;
         timings.drain = began.elapsed();
         let sent = tokio::time::timeout(DELTA_TIMEOUT, transfer.send(ExportStep::Delta(FRAME_BYTES))).await;
         sent.map_err(|_| Error::new(Reason::Timeout, "the destination did not take the copy in time"))??;

@@ -126,6 +126,35 @@ async fn stop_with_unsent_changes(world @ World { a, .. }: &World) {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
+fn r40_neither_a_move_nor_a_deal_costs_a_stopped_writer_its_changes() {
+    for deals in [false, true] {
+        scenario_with(LONG_TICK, async move |world @ World { cluster, a, c, .. }| {
+            let admin = c.mon().unwrap().admin();
+            // No new directory is spread at once.
+            sleep(if deals { 20 * SECOND } else { TICK }).await;
+            set(c, "balancer_mode", 1).await;
+            stop_with_unsent_changes(world).await;
+            if deals {
+                admin.spread_subtree(world.subtree, true).await.unwrap();
+            } else {
+                let refusal = admin.move_subtree(world.subtree, pando_proto::Rank(2), true).await.unwrap_err();
+                assert!(refusal.message.contains("does not answer"), "{refusal}");
+            }
+            sleep(15 * SECOND).await;
+            world.inject(Fault::Thaw, "a").await;
+            ok(a, Fsync(0)).await;
+            assert_eq!(world.count_numbered(T).await, 20);
+            if deals {
+                cluster.until("the deal follows", || c.map().children(world.subtree).count() == 2).await.unwrap();
+            } else {
+                world.move_to(2).await;
+            }
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
 fn s19_a_stopped_writer_loses_nothing_if_nobody_needs_its_lease() {
     scenario_with(LONG_TICK, async |world| {
         stop_with_unsent_changes(world).await;
