@@ -18,7 +18,7 @@ const HELD: [&str; 2] = ["/s/d/deep/held", "/s/t/held"];
 const LEASED: &str = "/s/d/deep/leased";
 const OPEN: [&str; 4] = [UNLINKED, HELD[0], HELD[1], LEASED];
 /// Default distance between two tested steps. PANDO_SIM_STRIDE=1 tests each step.
-const STRIDE: u64 = 32;
+const STRIDE: u64 = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Change {
