@@ -182,28 +182,36 @@ impl TreeListing {
         }
         inode.xattrs.retain(|xattr| is_visible(who, &xattr.name));
         self.detail_bytes += inode.link_target.len() + inode.xattrs.iter().map(|it| it.encoded_len()).sum::<usize>();
-        // Without the id of its source, a copy would show an id that other files have too (R136).
-        let has_content_id = inode.origin.as_ref().is_some_and(|origin| origin.version > 0);
-        self.answer.entries.push(TreeEntry {
-            parent,
-            kind: inode.kind,
-            mode: inode.mode,
-            uid: inode.uid,
-            gid: inode.gid,
-            size: inode.size,
-            hole_bytes: inode.hole_bytes,
-            device: inode.device,
-            atime: inode.atime,
-            mtime: inode.mtime,
-            ctime: job_ctime(&inode),
-            number: inode.inherited_ino,
-            link_salt: inode.was_linked.then_some(inode.link_salt),
-            content: if has_content_id { content_id(Ino(0), &inode) } else { None },
-            name: inode.name,
-            xattrs: inode.xattrs,
-            link_target: inode.link_target,
-        });
+        self.answer.entries.push(tree_entry(parent, inode));
         Ok(())
+    }
+}
+
+/// Returns what a job knows about an inode.
+#[rustfmt::skip]
+fn tree_entry(parent: u32, inode: Inode) -> TreeEntry {
+    // Without the id of its source, a copy would show an id that other files have too (R136).
+    let has_content_id = inode.origin.as_ref().is_some_and(|origin| origin.version > 0);
+    let content = if has_content_id { content_id(Ino(0), &inode) } else { None };
+    let ctime = job_ctime(&inode);
+    let Inode {
+        kind, mode, uid, gid, size, hole_bytes, device, atime, mtime, inherited_ino, was_linked, link_salt, name, xattrs,
+        link_target,
+        // The time and the id of the content are made from these.
+        ctime: _, job_ctime: _, origin: _, version: _,
+        // The job counts these itself, or has no use for them. What it leaves unchanged keeps them in a promotion.
+        parent: _, nlink: _, entries: _, birth_time: _, tag_version: _, tag_ino: _, received_at: _, is_guarded_link: _,
+        digest: _, inline_limit_plus_one: _, lost_parts: _, locks: _, clone_state: _, placed_at: _, unfilled_ino: _,
+        // A read of the file returns its placement.
+        home: _, pool: _, object_size: _, max_size: _, truncate_seq: _, generation: _, inline_version: _, object_history: _,
+        // Only ranks need these.
+        spill_generation: _, body_shard: _, body_vintage: _, is_being_written: _, dead: _, orphan_of: _, is_linkable: _,
+        stamp: _, owed_to: _, retention: _, other_retentions: _, replaced: _, first_after_promotion: _,
+    } = inode;
+    TreeEntry {
+        parent, kind, mode, uid, gid, size, hole_bytes, device, atime, mtime, ctime, content, name, xattrs, link_target,
+        number: inherited_ino,
+        link_salt: was_linked.then_some(link_salt),
     }
 }
 
