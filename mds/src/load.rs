@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use pando_mds_core::Divisible;
 use pando_mon_client::{Awaited, SpaceRefusals};
 use pando_proto::mds::Usage;
 use pando_proto::mon::{CacheReport, HotDirectory, RankLoad, SubtreeLoad, TrashUsage};
@@ -39,6 +40,7 @@ pub(crate) struct Gauge {
     inodes: AtomicU64,
     /// The part of the load that a deal could give away, in thousandths.
     divisible: AtomicU32,
+    divisible_soon: AtomicU32,
     heat: Mutex<BTreeMap<Ino, (Bytes, f64)>>,
     /// Sessions that have not registered their handles yet (R19).
     awaited: Mutex<BTreeSet<ClientId>>,
@@ -92,8 +94,9 @@ impl Gauge {
         *self.awaited_holder.lock() = holder;
     }
 
-    pub fn set_divisible(&self, part: f64) {
-        self.divisible.store(permille(part), Ordering::Relaxed);
+    pub fn set_divisible(&self, Divisible { now, soon }: Divisible) {
+        self.divisible.store(permille(now), Ordering::Relaxed);
+        self.divisible_soon.store(permille(soon), Ordering::Relaxed);
     }
 
     pub fn set_usage(&self, usage: Option<Usage>) {
@@ -306,6 +309,7 @@ impl ReportedLoad {
             hot,
             usage: gauge.and_then(|gauge| *gauge.usage.lock()),
             divisible_permille: gauge.map_or(0, |gauge| gauge.divisible.load(Ordering::Relaxed)),
+            divisible_soon_permille: gauge.map_or(0, |gauge| gauge.divisible_soon.load(Ordering::Relaxed)),
         }
     }
 }

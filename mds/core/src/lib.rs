@@ -49,7 +49,7 @@ pub use store::inode::counted_size;
 pub use store::{pipeline, records};
 pub use subtree::bounds::{SubtreeBounds, SubtreeIndex};
 pub use subtree::cross_subtree;
-pub use subtree::deal::Piece;
+pub use subtree::deal::{Divisible, Piece};
 pub use subtree::export::{DeltaSlices, Export};
 pub use subtree::merge::Merging;
 pub use subtree::split::Splitting;

@@ -54,6 +54,7 @@ fn report_all(balancer: &mut Balancer, map: &ClusterMap, busy: [u32; 3], now: Du
             hot: vec![mon::HotDirectory { ino: 7000 + id, name: "hot".into(), ops_per_s: share }],
             usage: None,
             divisible_permille: if own.len() == 1 { 900 } else { 0 },
+            divisible_soon_permille: 0,
         };
         let load = mon::RankLoad {
             busy_permille: busy,

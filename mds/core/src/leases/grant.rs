@@ -54,7 +54,7 @@ impl Namespace {
         view.forget_foreign();
         if let Ok((_, Grant { lease: Some(lease), .. })) = &grant {
             view.ns.heat.current = Ino(lease.dir);
-            view.ns.heat.count(&view.ns.cache, view.ns.config.root, ctx);
+            view.ns.heat.count(&view.ns.cache, view.ns.config.root, ctx.client, true);
         }
         match grant.unwrap_or_default() {
             (files, Grant { lease: Some(lease), .. }) if !files.is_empty() => Offer::InUse(Ino(lease.dir), files),

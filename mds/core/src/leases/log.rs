@@ -46,7 +46,7 @@ impl Namespace {
             _ => {
                 let outcome = run(&mut View::new(self, ctx), entry);
                 if entry.new_ino != 0 && matches!(outcome, Outcome::Done(_)) {
-                    self.heat.count(&self.cache, self.config.root, ctx);
+                    self.heat.count(&self.cache, self.config.root, ctx.client, true);
                 }
                 outcome
             }

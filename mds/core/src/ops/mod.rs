@@ -52,7 +52,7 @@ impl Namespace {
             self.count_file(op.op.as_ref(), done);
         }
         if matches!(outcome, Outcome::Done(_) | Outcome::Continue(..)) {
-            self.heat.count(&self.cache, self.config.root, ctx);
+            self.heat.count(&self.cache, self.config.root, ctx.client, ctx.choices.is_some());
         }
         outcome
     }

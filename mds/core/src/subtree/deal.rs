@@ -33,15 +33,25 @@ pub struct Piece {
     pub load: f64,
 }
 
+/// Parts of a subtree's load that could go to other ranks, from 0 to 1.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Divisible {
+    /// The part that a deal could give away now.
+    pub now: f64,
+    /// A further part, in directories that are still too new.
+    pub soon: f64,
+}
+
 impl Namespace {
     /// Lets the counts for deals fade until `now`. A namespace counts only after the first call.
     pub fn age_traffic(&mut self, now: i64) {
         self.heat.traffic.age(now);
     }
 
-    /// Returns the part of the load that a deal could give away, from 0 to 1.
-    pub fn divisible_load(&self) -> f64 {
-        choice::divisible(&self.survey(&[]))
+    /// Returns the part of the load that a deal could give away.
+    pub fn divisible_load(&self) -> Divisible {
+        let survey = self.survey(&[]);
+        Divisible { now: choice::divisible(&survey), soon: survey.on_first_probation() }
     }
 
     /// Chooses directories at any depth, none below another, that give other ranks these parts of the load. The ones

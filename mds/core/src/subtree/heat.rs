@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use pando_proto::Ino;
 use pando_proto::random::mix;
+use pando_proto::{ClientId, Ino};
 
 use super::deal::{Count, Traffic};
-use crate::api::Context;
 use crate::cache::Cache;
 use crate::store::inode::is_dir;
 
@@ -44,8 +43,8 @@ impl Heat {
         std::mem::take(&mut self.counts).into_iter().map(|(ino, count)| (ino, name(ino), count * per_sample)).collect()
     }
 
-    /// Counts an operation that was decided.
-    pub fn count(&mut self, cache: &Cache, root: Ino, ctx: &Context) {
+    /// Counts an operation that was decided. `is_cached`: it is an entry of a log, or a lease.
+    pub fn count(&mut self, cache: &Cache, root: Ino, client: ClientId, is_cached: bool) {
         self.seen += 1;
         // Busy sessions take turns. So a fixed stride would meet the same ones again and again.
         let weight = match self.seen {
@@ -58,8 +57,7 @@ impl Heat {
             && let Some(inode) = cache.peek_inode(self.current)
         {
             let dir = if is_dir(inode) { self.current } else { Ino(inode.parent) };
-            let logged = if ctx.choices.is_some() { weight } else { 0.0 };
-            self.traffic.count(cache, dir, ctx.client, Count { all: weight, logged });
+            self.traffic.count(cache, dir, client, Count { all: weight, is_cached });
         }
         if let Some(dir) = below_root(cache, root, self.current)
             && (self.counts.len() < MAX_DIRECTORIES || self.counts.contains_key(&dir))

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pando_cluster_map::{ClusterMap, settings};
-use pando_mds_core::Namespace;
+use pando_mds_core::{Divisible, Namespace};
 use pando_proto::SubtreeId;
 
 use crate::activity::LeaseUse;
@@ -35,7 +35,7 @@ pub(in crate::subtree) struct LoadReport {
 impl LoadReport {
     pub fn new(loads: Arc<Loads>, subtree: SubtreeId) -> Self {
         let gauge = loads.gauge(subtree);
-        gauge.set_divisible(0.0);
+        gauge.set_divisible(Divisible::default());
         Self {
             subtree,
             loads,
@@ -98,6 +98,7 @@ impl LoadReport {
         namespace.age_traffic(wall);
         let is_busy =
             u64::from(self.loads.busy_permille()) >= map.setting_u64(settings::BALANCER_SATURATION_PERMILLE) / 2;
-        self.gauge.set_divisible(if is_busy && map.ranks.len() > 1 { namespace.divisible_load() } else { 0.0 });
+        let divisible = if is_busy && map.ranks.len() > 1 { namespace.divisible_load() } else { Divisible::default() };
+        self.gauge.set_divisible(divisible);
     }
 }

@@ -46,7 +46,7 @@ impl OwnershipChange {
         let (wanted, mut points): (Vec<_>, Vec<_>) = self.resolve_all(wanted).await.into_iter().unzip();
         let first = wanted.first().ok_or_else(nothing_to_deal)?;
         if !map.supports(Feature::Deals) {
-            return self.split(&first.target, true).await;
+            return self.split(&first.target, true, FreezeGuard::sparing_sleepers(&self.address, false)).await;
         }
         self.find_open_inodes(&mut points).await?;
         let began = Instant::now();

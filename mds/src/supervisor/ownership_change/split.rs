@@ -26,7 +26,7 @@ pub(crate) async fn split(
     automatic: bool,
     reply: CommandReply,
 ) -> Option<WarmCache> {
-    change.answer(change.split(&target, automatic).await, reply)
+    change.answer(change.split(&target, automatic, FreezeGuard::new(&change.address, false)).await, reply)
 }
 
 /// Takes the open files of each new subtree out of those of the whole.
@@ -71,14 +71,19 @@ impl OwnershipChange {
         }
     }
 
-    pub(super) async fn split(&self, target: &Target, automatic: bool) -> SplitResult {
+    pub(super) async fn split(
+        &self,
+        target: &Target,
+        automatic: bool,
+        freeze: impl Future<Output = Result<FreezeGuard, Error>>,
+    ) -> SplitResult {
         let map = self.context.deps.map.current();
         if map.is_full() {
             return Err(full_map_error(&map));
         }
         // The first lookup rejects wrong targets before the freeze, and loads the records that the second lookup needs.
         self.resolve_directory(target, Some(BTreeSet::new())).await?;
-        let guard = FreezeGuard::new(&self.address, false).await?;
+        let guard = freeze.await?;
         let point = self.resolve_directory(target, Some(BTreeSet::new())).await?;
         let request = self.split_request(&point, automatic);
         let mons = Rc::clone(&self.context.deps.backends.mons);

@@ -4,6 +4,8 @@
 //! a saturated rank gives load away: whole subtrees if they fit into the room of other ranks, and otherwise shares of a
 //! subtree. The owner chooses the directories for these shares, because only it knows where the load is.
 
+use std::time::Duration;
+
 use pando_proto::{Rank, SubtreeId, mon};
 
 use super::constraints::pinned_to;
@@ -16,6 +18,10 @@ pub(super) const LEAST_GAIN: f64 = 0.1;
 const LEAST_PART: f64 = 0.01;
 /// A whole subtree may exceed the room that it moves to by this factor.
 const SLACK: f64 = 1.3;
+/// The cost of a move for each cached inode, in operations: both ranks copy it, and clients take their leases again.
+const COST_OF_INODE: f64 = 0.2;
+/// Longest time that a rank loses before a subtree moves, however large its cache is.
+const LONGEST_LOSS: Duration = Duration::from_secs(30);
 
 impl Plan<'_> {
     /// Plans moves and deals because of load. Returns the reason for the decision.
@@ -55,7 +61,7 @@ impl Plan<'_> {
         }
         hot.sort_by(|a, b| self.busy(*b).total_cmp(&self.busy(*a)));
         let level = reported.iter().map(|rank| self.busy(*rank)).sum::<f64>() / reported.len() as f64;
-        for rank in hot {
+        for &rank in &hot {
             let before = self.busy(rank);
             self.relieve(rank, level);
             self.searched.push((rank, self.busy(rank) < before));
@@ -63,6 +69,12 @@ impl Plan<'_> {
         match (self.deals.is_empty(), self.moves.is_empty()) {
             (false, _) => Ok("a rank is near saturation: it deals directories to the ranks that have room"),
             (true, false) => Ok("a rank is near saturation, and another is not: subtrees move to balance the load"),
+            (true, true) if self.awaits_payback => {
+                Err("a rank is near saturation, but not for long enough to pay for the move of a large cache")
+            }
+            (true, true) if hot.iter().any(|rank| self.loads[rank].divisible_soon() >= LEAST_GAIN) => {
+                Err("a rank is near saturation, but its busy directories are new: they are dealt if they last")
+            }
             (true, true) if !self.map.supports(Feature::Deals) => {
                 Err("a rank is near saturation, but no subtree is divided until all daemons are updated")
             }
@@ -101,12 +113,25 @@ impl Plan<'_> {
         let Some((to, &from)) = least_busy.zip(self.placed.get(&id)) else { return false };
         let loads = [self.weight(id), self.busy(from), self.busy(to)];
         let is_due = helps(loads[0], loads[1], loads[2]) && self.history.has_stayed(id, self.policy.cool_down_rounds);
+        if is_due && !self.has_paid_for_move(id, from) {
+            self.awaits_payback = true;
+            return false;
+        }
         if is_due {
             let [share, hot, cool] = loads.map(|load| load / 10.0);
             let reason = format!("it takes {share:.0} % of a rank; {from} is at {hot:.0} %, {to} at {cool:.0} %");
             self.plan_move(id, to, Cause::Load, reason);
         }
         is_due
+    }
+
+    /// True if a subtree has done as much work during the imbalance as its move costs. Many imbalances end by themselves
+    /// before that, as when the jobs of one rank finish a little earlier than the others.
+    fn has_paid_for_move(&self, id: SubtreeId, from: Rank) -> bool {
+        let lost = self.history.lost_time(from, self.policy);
+        let report = self.loads.get(&from).and_then(|load| load.subtrees.get(&id));
+        lost >= LONGEST_LOSS
+            || report.is_none_or(|it| it.ops * lost.as_secs_f64() >= it.cached_inodes as f64 * COST_OF_INODE)
     }
 
     /// Gives shares of a subtree to the ranks below `level`, in proportion to their room. Returns false if less than

@@ -115,6 +115,11 @@ impl History {
         *self.losses.get(&rank).unwrap_or(&0.0) >= LOSS_PER_ROUND * policy.confirm_rounds as f64
     }
 
+    /// Returns the working time that a saturated rank has lost since the last change.
+    pub(super) fn lost_time(&self, rank: Rank, policy: &Policy) -> Duration {
+        policy.interval.mul_f64(*self.losses.get(&rank).unwrap_or(&0.0))
+    }
+
     /// True if a subtree has not moved for this number of rounds.
     pub(super) fn has_stayed(&self, id: SubtreeId, rounds: u64) -> bool {
         self.last_moves.get(&id).is_none_or(|at| self.round - at > rounds)

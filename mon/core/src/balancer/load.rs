@@ -29,6 +29,10 @@ pub struct SubtreeLoad {
     pub ops: f64,
     /// The part of this load that a deal could give to other ranks, from 0 to 1.
     pub divisible: f64,
+    /// A further part, in directories that are still too new for a deal.
+    pub divisible_soon: f64,
+    /// Inodes in the rank's cache.
+    pub cached_inodes: u64,
 }
 
 fn rate(value: f64) -> f64 {
@@ -52,12 +56,24 @@ impl Load {
         let largest = self.subtrees.values().map(|it| it.ops * (1.0 - it.divisible)).fold(0.0, f64::max);
         if all > 0.0 { 1.0 - largest / all } else { 0.0 }
     }
+
+    /// Returns the part of the operations in directories that are still too new for a deal, from 0 to 1.
+    pub(super) fn divisible_soon(&self) -> f64 {
+        let all: f64 = self.subtrees.values().map(|subtree| subtree.ops).sum();
+        self.subtrees.values().map(|it| it.ops * it.divisible_soon).sum::<f64>() / all.max(1.0)
+    }
 }
 
 impl SubtreeLoad {
     fn from_proto(proto: &mon::SubtreeLoad) -> Self {
-        let divisible = f64::from(proto.divisible_permille.min(1000)) / 1000.0;
-        Self { busy: proto.busy_permille.min(1000), ops: rate(proto.ops_per_s), divisible }
+        let part = |permille: u32| f64::from(permille.min(1000)) / 1000.0;
+        Self {
+            busy: proto.busy_permille.min(1000),
+            ops: rate(proto.ops_per_s),
+            divisible: part(proto.divisible_permille),
+            divisible_soon: part(proto.divisible_soon_permille),
+            cached_inodes: proto.cached_inodes,
+        }
     }
 }
 

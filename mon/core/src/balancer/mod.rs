@@ -259,6 +259,8 @@ struct Plan<'a> {
     deals: Vec<mon::Deal>,
     /// The saturated ranks for which relief was sought, and whether any was found.
     searched: Vec<(Rank, bool)>,
+    /// A move would help, but would cost more than the imbalance has so far.
+    awaits_payback: bool,
     merges: Vec<SubtreeId>,
 }
 
@@ -282,6 +284,7 @@ impl<'a> Plan<'a> {
             moves,
             deals,
             searched: Vec::new(),
+            awaits_payback: false,
             merges,
         };
         for (id, subtree) in map.subtrees.iter().filter(|(_, subtree)| subtree.move_id != 0) {

@@ -2,8 +2,8 @@
 //!
 //! A split or move waits until the rank has run the logs of all clients, which takes longest when the rank is saturated
 //! and needs the change most. Short logs end that wait sooner, but cost throughput, because each commit and each
-//! acknowledgement then covers fewer entries. So a rank asks for them only while it has load to give, and another
-//! rank could take it.
+//! acknowledgement then covers fewer entries. So a rank asks for them only while it has load to give, or soon
+//! will, and another rank could take it.
 
 use pando_proto::Rank;
 
@@ -29,8 +29,8 @@ pub fn wants_short_logs<'a>(
         return targets.next().is_some();
     }
     let has_room = |other: &Load| f64::from(other.busy) <= f64::from(own.busy) * ROOM_BELOW;
+    let has_load_to_give = !history.stuck.contains(&rank) && own.divisible() >= LEAST_GAIN;
     policy.mode != Mode::Off
-        && !history.stuck.contains(&rank)
-        && own.divisible() >= LEAST_GAIN
+        && (has_load_to_give || own.divisible_soon() >= LEAST_GAIN)
         && targets.any(|(other, _)| load_of(*other).is_some_and(has_room))
 }

@@ -26,6 +26,8 @@ struct World {
     noise: f64,
     /// The first report after a split does not contain the new subtree.
     lags: bool,
+    /// The size of each subtree's cache.
+    cached_inodes: u64,
     split_at: BTreeMap<SubtreeId, u64>,
     round: u64,
 }
@@ -53,7 +55,7 @@ impl World {
         map.feature_level = crate::FEATURE_LEVEL;
         let (parents, demands, split_at) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (policy, history) = (policy(), History::default());
-        Self { map, policy, history, parents, demands, noise: 0.0, lags: false, split_at, round: 0 }
+        Self { map, policy, history, parents, demands, noise: 0.0, lags: false, cached_inodes: 0, split_at, round: 0 }
     }
 
     fn apply(&mut self, command: Command) -> CommandResult {
@@ -147,6 +149,7 @@ impl World {
                     subtree: id.0,
                     ops_per_s: share,
                     busy_permille: (share * 0.8) as u32,
+                    cached_inodes: self.cached_inodes,
                     divisible_permille: self
                         .busy_dirs(*id)
                         .first()
@@ -272,7 +275,8 @@ fn invalid_load_reports_are_ignored() {
     };
     let load = Load::from_proto(&report);
     assert_eq!((load.busy, load.ops), (1000, 0.0));
-    assert_eq!(load.subtrees[&SubtreeId(1)], SubtreeLoad { busy: 1000, ops: 0.0, divisible: 1.0 });
+    let valid = SubtreeLoad { busy: 1000, divisible: 1.0, cached_inodes: u64::MAX, ..SubtreeLoad::default() };
+    assert_eq!(load.subtrees[&SubtreeId(1)], valid);
     let mut world = with_dirs(2, &[1.0]);
     // The report of a rank that does not exist is ignored too.
     let loads = BTreeMap::from([(Rank(0), load.clone()), (Rank(77), load)]);

@@ -18,7 +18,10 @@ struct Target {
 
 const USUAL: Target = Target { delay: Duration::from_secs(1), min_entries: 128 };
 const SHORT: Target = Target { delay: Duration::from_millis(125), min_entries: 8 };
-const FIRST_ENTRIES: usize = 256;
+/// Many clients may begin at once at a slow rank, which then needs a split before any of them knows its rate.
+const FIRST_ENTRIES: usize = 32;
+/// Up to here, the window follows a measured rate in one step.
+const QUICK_ENTRIES: usize = 256;
 
 /// Entries whose acknowledgement is timed.
 #[derive(Debug)]
@@ -54,7 +57,7 @@ impl Window {
             self.entries /= USUAL.min_entries / SHORT.min_entries;
         }
         self.target = if is_short { SHORT } else { USUAL };
-        self.entries = self.entries.max(self.target.min_entries);
+        self.entries = self.entries.max(SHORT.min_entries);
     }
 
     /// Notes that the log has entries at these positions.
@@ -62,7 +65,7 @@ impl Window {
         self.probe.get_or_insert(Probe { positions, since: now });
     }
 
-    /// Notes that the log is durable up to a position. The window is at most halved or doubled.
+    /// Notes that the log is durable up to a position. A large window is at most halved or doubled.
     pub fn acknowledged(&mut self, position: u64, now: Duration) {
         let Some(Probe { positions, since }) = self.probe.take_if(|probe| probe.positions.end <= position) else {
             return;
@@ -72,7 +75,8 @@ impl Window {
         let in_time = ((position - positions.start) as f64 * self.target.delay.div_duration_f64(delay)) as usize;
         // A few entries that came back in time do not show a limit of the rank.
         let least = if delay <= self.target.delay { self.entries } else { self.entries / 2 };
-        self.entries = in_time.clamp(least, self.entries * 2).clamp(self.target.min_entries, MAX_LOG_ENTRIES);
+        let floor = self.target.min_entries.min(self.entries * 2);
+        self.entries = in_time.clamp(least, QUICK_ENTRIES.max(self.entries * 2)).clamp(floor, MAX_LOG_ENTRIES);
     }
 
     /// Forgets the timed entries, because their stream has failed.
@@ -115,18 +119,30 @@ mod tests {
         assert_eq!(window.entries(), 256, "each acknowledgement repeats the request");
         assert_eq!(after_rounds(&mut window, 50), 8);
         window.set_short(false);
-        assert_eq!(window.entries(), 128);
+        assert_eq!(after_rounds(&mut window, 50), 128);
         assert_eq!(after_rounds(&mut window, 1024), 1024);
+    }
+
+    #[test]
+    fn r71_a_new_log_grows_at_once_at_a_quick_rank_and_by_steps_at_a_slow_one() {
+        let after_first = |delay: Duration| {
+            let mut window = Window::default();
+            window.filled(0..32, Duration::ZERO);
+            window.acknowledged(32, delay);
+            window.entries()
+        };
+        assert_eq!([10, 2000].map(Duration::from_millis).map(after_first), [256, 64]);
     }
 
     #[test]
     fn r71_single_entries_and_failed_streams_leave_the_window_alone() {
         let mut window = Window::default();
+        assert_eq!(after_rounds(&mut window, 256), 256);
         window.filled(0..1, Duration::ZERO);
         window.acknowledged(1, USUAL.delay / 10);
         window.filled(1..200, USUAL.delay);
         window.interrupt();
         window.acknowledged(200, USUAL.delay * 9);
-        assert_eq!(window.entries(), FIRST_ENTRIES);
+        assert_eq!(window.entries(), 256);
     }
 }

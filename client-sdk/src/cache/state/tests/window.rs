@@ -36,5 +36,5 @@ fn r71_the_log_is_short_while_the_acknowledgements_ask_for_that() {
         position += length;
         lengths.push(length);
     }
-    assert_eq!(lengths, [256, 128, 128, 8, 8, 128]);
+    assert_eq!(lengths, [32, 64, 128, 8, 8, 16]);
 }

@@ -12,7 +12,7 @@ use pando_proto::{ClientId, Ino};
 /// Counts fade to a third within this time. So a steady load has the count of as many seconds.
 pub(super) const MEMORY: Duration = Duration::from_secs(3);
 /// The test for a directory in which its maker works. It may be that of a short job.
-pub(super) const PROBATION: Probation = Probation { time: Duration::from_secs(20), operations: 1000.0 };
+pub(super) const PROBATION: Probation = Probation { time: Duration::from_secs(10), operations: 1000.0 };
 /// The test for a directory beside one that was removed lately.
 pub(super) const PROBATION_AFTER_REMOVAL: Probation = Probation { time: Duration::from_secs(60), operations: 20_000.0 };
 /// A directory stays if this part of its operations are renames or links that would cross its border.
@@ -34,14 +34,14 @@ pub(super) struct Probation {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Count {
     pub all: f64,
-    /// Those that were entries of a log.
-    pub logged: f64,
+    /// Some were entries of a log, or leases.
+    pub is_cached: bool,
 }
 
 impl AddAssign for Count {
     fn add_assign(&mut self, other: Self) {
         self.all += other.all;
-        self.logged += other.logged;
+        self.is_cached |= other.is_cached;
     }
 }
 
@@ -77,7 +77,7 @@ impl Node {
     pub fn user(&self) -> Option<(ClientId, bool)> {
         let mut sessions = self.sessions.iter();
         let (session, count) = sessions.find(|(_, count)| count.all > self.load * PRIVATE_PART)?;
-        Some((*session, count.logged > count.all / 2.0))
+        Some((*session, count.is_cached))
     }
 }
 
@@ -165,6 +165,16 @@ impl Survey {
         let has_worked = |maker| node.sessions.get(&maker).is_some_and(|count| count.all > node.load / 2.0);
         let is_makers = maker.map_or(node.load > 0.0, has_worked);
         is_makers && fails(&PROBATION) || has_lost_sibling && fails(&PROBATION_AFTER_REMOVAL)
+    }
+
+    /// Returns the part of the load in directories that will soon have shown that they last, unless one is removed.
+    pub fn on_first_probation(&self) -> f64 {
+        let is_highest = |node: &usize| self.ancestry(*node).filter(|above| self.is_short_lived(*above)).eq([*node]);
+        let new = (1..self.nodes.len()).filter(is_highest).map(|node| &self.nodes[node]);
+        let loads = new.filter(|node| !node.facts.has_lost_sibling).map(|node| node.load);
+        let (all, largest) = loads.fold((0.0, 0.0), |(all, largest), load| (all + load, load.max(largest)));
+        // One directory alone is no help.
+        (all - largest) / self.total().max(1.0)
     }
 
     /// True if too many renames or links would cross the border of a directory.

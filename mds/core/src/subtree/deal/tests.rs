@@ -32,12 +32,12 @@ impl Tree {
 
     fn busy(&mut self, parent: usize, session: u64, all: f64) -> usize {
         let dir = self.dir(parent);
-        self.places.push((dir, session, Count { all, logged: 0.0 }));
+        self.places.push((dir, session, Count { all, is_cached: false }));
         dir
     }
 
     fn with_logs(mut self) -> Self {
-        self.places.iter_mut().for_each(|(_, _, count)| count.logged = count.all);
+        self.places.iter_mut().for_each(|(_, _, count)| count.is_cached = true);
         self
     }
 
@@ -123,7 +123,7 @@ fn one_of_two_directories_leaves_however_many_ranks_have_room() {
 fn one_busy_directory_stays_where_it_is() {
     let mut tree = Tree::new();
     let dir = tree.dir(0);
-    tree.places.extend((0..24).map(|session| (dir, session, Count { all: 100.0, logged: 0.0 })));
+    tree.places.extend((0..24).map(|session| (dir, session, Count { all: 100.0, is_cached: false })));
     assert_eq!((tree.leaving(6), divisible(&tree.survey())), (vec![], 0.0));
 }
 
@@ -171,6 +171,29 @@ fn a_new_directory_leaves_when_it_has_shown_that_it_lasts() {
     assert!(!leaves(2, 30.0, true, false) && leaves(25, 30.0, true, false) && leaves(2, 2000.0, true, false));
     assert!(!leaves(25, 30.0, true, true) && !leaves(2, 2000.0, false, true));
     assert!(leaves(70, 30.0, true, true) && leaves(25, 5000.0, true, true));
+}
+
+#[test]
+fn new_directories_count_as_divisible_soon_until_one_of_them_is_removed() {
+    let soon = |count: u64, has_lost_sibling: bool| {
+        let mut tree = Tree::new();
+        for session in 0..count {
+            let dir = tree.dir(0);
+            let inner = tree.busy(dir, session, 30.0);
+            for dir in [dir, inner] {
+                tree.facts[dir] = Facts { age: Duration::from_secs(2), has_lost_sibling, ..tree.facts[dir] };
+            }
+        }
+        tree.survey().on_first_probation()
+    };
+    assert_eq!([soon(4, false), soon(1, false), soon(4, true)], [0.75, 0.0, 0.0]);
+}
+
+#[test]
+fn the_tree_of_a_mount_stays_whole_while_most_of_its_calls_pass_its_cache() {
+    let mut tree = homes(1, 40, 1);
+    tree.places[0].2.is_cached = true;
+    assert_eq!(tree.leaving(4), [0; 0]);
 }
 
 /// Returns trees from flat to deep, with loads that differ by up to three orders of magnitude.

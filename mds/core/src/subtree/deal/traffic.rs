@@ -48,7 +48,7 @@ impl Traffic {
         self.faded_at = Some(now);
         let factor = (-elapsed.div_duration_f64(MEMORY)).exp();
         self.places.retain(|_, count| {
-            *count = Count { all: count.all * factor, logged: count.logged * factor };
+            count.all *= factor;
             count.all > FORGOTTEN
         });
         self.ties.retain(|_, count| {

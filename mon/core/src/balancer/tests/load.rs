@@ -64,6 +64,20 @@ fn a_small_imbalance_has_to_last_longer_than_a_large_one() {
 }
 
 #[test]
+fn a_move_waits_until_the_imbalance_has_cost_as_much_as_the_copy_of_its_cache() {
+    let rounds = |cached_inodes: u64| {
+        let mut world = with_subtrees(2, &[100.0; 10], |_| 0);
+        world.cached_inodes = cached_inodes;
+        let is_due = |decision: Decision| {
+            assert!(!decision.reason.contains("cannot be divided"), "{decision:?}");
+            !decision.moves.is_empty()
+        };
+        (1..100).find(|_| is_due(world.step()))
+    };
+    assert_eq!([100, 5000, u64::MAX].map(rounds), [Some(2), Some(12), Some(34)]);
+}
+
+#[test]
 fn directories_that_are_too_busy_to_move_are_searched_for_smaller_ones() {
     let mut world = with_subtrees(2, &[500.0], |_| 1);
     for large in [1, 2] {
@@ -257,13 +271,14 @@ proptest! {
         demands in prop::collection::vec(1.0..600.0f64, 1..24),
         noise in prop_oneof![Just(0.0), Just(0.05)],
         split_before in any::<bool>(),
+        cached_inodes in 0..300u64,
     ) {
         let mut world = if split_before {
             with_subtrees(ranks, &demands, |number| number as u32 % ranks)
         } else {
             with_dirs(ranks, &demands)
         };
-        world.noise = noise;
+        (world.noise, world.cached_inodes) = (noise, cached_inodes);
         let (mut moves, mut late) = (0, 0);
         for round in 0..120 {
             let decision = world.step();

@@ -4,11 +4,12 @@ use super::*;
 
 /// Returns the ranks that ask for short logs, if the first ranks have reported these loads.
 fn asking(world: &World, busy: &[u32]) -> Vec<u32> {
-    asking_with(world, busy, 0.9)
+    asking_with(world, busy, 0.9, 0.0)
 }
 
-fn asking_with(world: &World, busy: &[u32], divisible: f64) -> Vec<u32> {
-    let subtrees = BTreeMap::from([(ROOT_SUBTREE, SubtreeLoad { busy: 0, ops: 100.0, divisible })]);
+fn asking_with(world: &World, busy: &[u32], divisible: f64, divisible_soon: f64) -> Vec<u32> {
+    let load = SubtreeLoad { ops: 100.0, divisible, divisible_soon, ..SubtreeLoad::default() };
+    let subtrees = BTreeMap::from([(ROOT_SUBTREE, load)]);
     let loads: Vec<Load> =
         busy.iter().map(|busy| Load { busy: *busy, ops: 100.0, subtrees: subtrees.clone() }).collect();
     let asks = |rank: &Rank| {
@@ -25,7 +26,8 @@ fn r71_a_saturated_rank_asks_only_while_another_one_has_room() {
     assert_eq!(asking(&world, &[1000, 900, 800]), [0; 0], "no move would help");
     assert_eq!(asking(&world, &[600, 0, 0]), [0; 0], "no rank is saturated");
     assert_eq!(asking(&world, &[1000]), [0; 0], "the load of the others is unknown");
-    assert_eq!(asking_with(&world, &[1000, 0, 0], 0.0), [0; 0], "the load is in one directory");
+    assert_eq!(asking_with(&world, &[1000, 0, 0], 0.0, 0.0), [0; 0], "the load is in one directory");
+    assert_eq!(asking_with(&world, &[1000, 0, 0], 0.0, 0.9), [0], "its new directories will soon be dealt");
     assert_eq!(asking(&World::new(1), &[1000]), [0; 0]);
 }
 
