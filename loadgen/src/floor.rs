@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use pando_local_cluster::Options as ClusterOptions;
+use pando_proto::checksum::crc32c_append;
 use tokio::sync::Barrier;
 
 use crate::clients;
@@ -276,7 +277,7 @@ fn checksum_rate() -> f64 {
     let mut blocks = 0;
     let mut sum = 0;
     while start.elapsed() < CHECKSUM_TIME {
-        sum = std::hint::black_box(crc32c::crc32c_append(sum, &block));
+        sum = std::hint::black_box(crc32c_append(sum, &block));
         blocks += 1;
     }
     rate(blocks, start.elapsed().as_secs_f64())

@@ -1,13 +1,14 @@
-//! Codec of streams, and the decoder that unary calls share with it. The decoder refuses a request of a user that would
-//! take too much memory (R87).
+//! Codec of streams, which unary calls share. Each message has a checksum (R180). The decoder refuses a request of a user
+//! that would take too much memory (R87).
 //!
 //! An empty operation has two bytes on the wire, and some hundred in memory. So the size of a message alone bounds nothing.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::sync::LazyLock;
 
-use bytes::Buf as _;
+use bytes::{Buf as _, BufMut as _};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost::{Message, Name};
 use prost_types::FileDescriptorSet;
@@ -17,6 +18,7 @@ use tonic::Status;
 use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use crate::access::Role;
+use crate::checksum::{self, MessageCheck, crc32c};
 use crate::methods::rule_of;
 use crate::{Error, Reason};
 
@@ -27,6 +29,8 @@ const MESSAGE_BYTES: usize = 256;
 const ELEMENT_BYTES: usize = 8;
 /// A shorter request cannot exceed the limit, because an inner message has at least two bytes.
 const MAX_UNCHECKED_BYTES: usize = MAX_DECODED_BYTES / MESSAGE_BYTES * 2;
+/// Memory that each thread keeps for encoding, at most.
+const MAX_KEPT_BYTES: usize = 2 << 20;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::new);
 
@@ -120,8 +124,29 @@ fn check(package: &str, name: &str, encoded: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
+/// Writes the checksum of a message, and then the message. `write` appends that to a list of bytes.
+pub(crate) fn encode(buffer: &mut EncodeBuf<'_>, write: &dyn Fn(&mut Vec<u8>)) {
+    thread_local! {
+        // tonic's buffer cannot be read.
+        static ENCODED: RefCell<Vec<u8>> = const { RefCell::new(Vec::new()) };
+    }
+    ENCODED.with_borrow_mut(|encoded| {
+        encoded.clear();
+        write(encoded);
+        buffer.reserve(checksum::FIELD_BYTES + encoded.len());
+        buffer.put_slice(&checksum::field(crc32c(encoded)));
+        buffer.put_slice(encoded);
+        if encoded.capacity() > MAX_KEPT_BYTES {
+            *encoded = Vec::new();
+        }
+    });
+}
+
 /// Decodes a message, which the buffer has in one piece.
 pub(crate) fn decode<M: Message + Name + Default>(buffer: &mut DecodeBuf<'_>) -> Result<M, Status> {
+    let mut checksum = MessageCheck::default();
+    checksum.add(buffer.chunk());
+    checksum.finish()?;
     check(M::PACKAGE, M::NAME, buffer.chunk())?;
     // Each number is cheaper to read from `Bytes`, which shares the memory of the buffer.
     M::decode(buffer.copy_to_bytes(buffer.remaining())).map_err(|error| Status::internal(error.to_string()))
@@ -151,9 +176,7 @@ impl<T: Message, U> Encoder for Codec<T, U> {
     type Error = Status;
 
     fn encode(&mut self, message: T, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        // A buffer that grows step by step copies a large message several times.
-        buffer.reserve(message.encoded_len());
-        message.encode_raw(buffer);
+        encode(buffer, &|encoded| message.encode_raw(encoded));
         Ok(())
     }
 }

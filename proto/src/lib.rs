@@ -12,6 +12,7 @@
 pub mod access;
 pub mod acl;
 pub mod activity;
+pub mod checksum;
 mod codec;
 mod digest;
 pub mod error;

@@ -23,7 +23,7 @@ trait Outgoing: Send + Sync {
 
 impl<M: Message> Outgoing for M {
     fn write_to(&self, buffer: &mut EncodeBuf<'_>) {
-        self.encode(buffer).expect("the buffer grows as needed");
+        crate::codec::encode(buffer, &|encoded| self.encode_raw(encoded));
     }
 }
 

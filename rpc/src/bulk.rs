@@ -8,6 +8,7 @@ use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Limited, StreamBody};
 use pando_proto::MAX_MESSAGE_BYTES;
+use pando_proto::checksum::{self, MessageCheck, crc32c, crc32c_append};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::body::Body;
@@ -19,6 +20,8 @@ use tower::ServiceExt as _;
 pub const DATA_CONNECTION_HEADER: &str = "pando-data-connection";
 /// The flag and the length before each message of gRPC.
 pub(crate) const PREFIX_BYTES: usize = 5;
+/// The prefix and the checksum.
+const LEAD_BYTES: usize = PREFIX_BYTES + checksum::FIELD_BYTES;
 
 /// An encoded message. Among the extensions of a server's response, it replaces the message of that response.
 #[derive(Clone, Debug)]
@@ -31,7 +34,7 @@ pub struct BulkMessage {
 impl BulkMessage {
     /// Encodes a message. `large` has the number and the content of a further field, which `message` leaves empty.
     pub fn new(message: &impl Message, large: Option<(u32, Bytes)>) -> Self {
-        let mut head = vec![0; PREFIX_BYTES];
+        let mut head = vec![0; LEAD_BYTES];
         message.encode_raw(&mut head);
         if let Some((field, data)) = &large {
             encode_key(*field, WireType::LengthDelimited, &mut head);
@@ -39,7 +42,10 @@ impl BulkMessage {
         }
         let (_, data) = large.unwrap_or_default();
         let length = head.len() - PREFIX_BYTES + data.len();
-        (&mut head[1..]).put_u32(length as u32);
+        let checksum = crc32c_append(crc32c(&head[LEAD_BYTES..]), &data);
+        let mut lead = &mut head[1..];
+        lead.put_u32(length as u32);
+        lead.put_slice(&checksum::field(checksum));
         Self { head: head.into(), data }
     }
 
@@ -76,7 +82,16 @@ async fn decode<M: Message + Default>(response: http::Response<Body>) -> Result<
         return Err(refusal);
     }
     let body = Limited::new(response.into_body(), PREFIX_BYTES + MAX_MESSAGE_BYTES);
-    let frames = Body::new(body).collect().await?;
+    let (mut check, mut prefix_bytes) = (MessageCheck::default(), PREFIX_BYTES);
+    let add = |frame: Frame<Bytes>| {
+        if let Some(data) = frame.data_ref() {
+            let (prefix, message) = data.split_at(data.len().min(prefix_bytes));
+            prefix_bytes -= prefix.len();
+            check.add(message);
+        }
+        frame
+    };
+    let frames = Body::new(body).map_frame(add).collect().await?;
     match frames.trailers().and_then(Status::from_header_map) {
         Some(status) if status.code() == Code::Ok => {}
         Some(status) => return Err(status),
@@ -87,6 +102,7 @@ async fn decode<M: Message + Default>(response: http::Response<Body>) -> Result<
     if message.try_get_u8() != Ok(0) || message.try_get_u32() != Ok(message.remaining() as u32) {
         return Err(Status::internal("the answer is not one whole message"));
     }
+    check.finish()?;
     M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
@@ -111,6 +127,12 @@ mod tests {
         let received = receive(message(&data), Some(Code::Ok)).await.unwrap();
         assert_eq!(received.data.as_ptr(), data.as_ptr());
         assert_eq!(received, ReadResponse { data, object_size: 9 });
+    }
+
+    #[tokio::test]
+    async fn r180_a_changed_answer_counts_as_a_broken_connection() {
+        let damaged = BulkMessage { data: vec![6; 300].into(), ..message(&vec![7; 300].into()) };
+        assert_eq!(receive(damaged, Some(Code::Ok)).await, Err(Code::Unavailable));
     }
 
     #[tokio::test]

@@ -14,6 +14,7 @@ use pando_client::Client;
 use pando_fuse::{Frame, Mount, MountEntry, MountOptions};
 use pando_launcher::{Program, Signals};
 use pando_proto::Errno;
+use pando_proto::checksum::crc32c;
 use pando_proto::snapshots::DIRECTORY;
 use rustix::process::geteuid;
 
@@ -52,7 +53,7 @@ fn places(args: &BackupArgs) -> Result<(PathBuf, PathBuf)> {
         names.drain(at..names.len().min(at + 2));
     }
     let path: PathBuf = names.iter().collect();
-    let place = base.join(format!("pando-backup-{:08x}", crc32c::crc32c(path.as_os_str().as_encoded_bytes())));
+    let place = base.join(format!("pando-backup-{:08x}", crc32c(path.as_os_str().as_encoded_bytes())));
     let files = place.join(path.file_name().filter(|name| *name != CONFIG_FILE).unwrap_or("files".as_ref()));
     Ok((place, files))
 }

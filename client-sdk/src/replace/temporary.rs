@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use lru::LruCache;
 use pando_proto::ClientId;
+use pando_proto::checksum::{crc32c, crc32c_append};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -150,7 +151,7 @@ impl Temporaries {
 /// temporary file.
 fn temporary_name(cluster: &[u8; 16], session: ClientId, number: u64) -> String {
     let name = format!("{PREFIX}{}-{number}", session.0);
-    let sum = crc32c::crc32c_append(crc32c::crc32c(cluster), name.as_bytes());
+    let sum = crc32c_append(crc32c(cluster), name.as_bytes());
     format!("{name}-{sum:08x}")
 }
 

@@ -24,6 +24,7 @@ use pando_mds_core::pipeline::redo::decode_record;
 use pando_mds_core::records::{Key, VersionKind};
 use pando_mds_core::stored_body;
 use pando_metadata_pool::Pages;
+use pando_proto::checksum::crc32c;
 use pando_proto::generation::{MAX_VINTAGE, original_of_copy};
 use pando_proto::mds::{DentryRecord, VersionRecord};
 use pando_proto::osd::{ObjectId, StatResponse};
@@ -140,7 +141,7 @@ async fn inode(pools: &Pools, ino: Ino) -> Result<Option<(Suspicion, Versions)>>
         if is_stable || reads == MAX_READS {
             let found = records.problem().map(|problem| Suspicion::Finding(Finding::Inode(ino, problem)));
             // The problem itself is the same only if the difference is. Unstable records prove nothing.
-            let unstable = || vec![before.as_ref().map_or(0, |value| u64::from(crc32c::crc32c(value)))];
+            let unstable = || vec![before.as_ref().map_or(0, |value| u64::from(crc32c(value)))];
             return Ok(found.map(|found| (found, if is_stable { Vec::new() } else { unstable() })));
         }
     }
@@ -180,7 +181,7 @@ async fn leaked_body(pools: &Pools, key: &Key) -> Result<Option<Versions>> {
     let mut inodes = inode.iter().chain(versions.iter().filter_map(|(_, version)| version.inode.as_ref()));
     let is_named = inodes.any(|inode| stored_body(ino, inode).as_ref() == Some(key));
     let leaked = body.filter(|_| !is_named);
-    Ok(leaked.map(|body| vec![crc32c::crc32c(&body).into(), inode.map_or(0, |inode| inode.version)]))
+    Ok(leaked.map(|body| vec![crc32c(&body).into(), inode.map_or(0, |inode| inode.version)]))
 }
 
 /// Looks for a missing body of a clone, or of a version that a snapshot reads. The sweep may have freed the others.

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use pando_osd_core::{Fence, keys};
+use pando_proto::checksum::{crc32c, crc32c_append};
 use pando_proto::ids::{MIGRATION_SUBTREE, SHARDS};
 use pando_proto::osd::CommitRequest;
 use pando_proto::{Error, Reason, Result, ShardId, SubtreeId};
@@ -230,7 +231,7 @@ fn without_shard(stored_key: &Bytes) -> Bytes {
 }
 
 fn checksum(stored_key: &[u8], value: &[u8]) -> [u8; CHECKSUM_BYTES] {
-    crc32c::crc32c_append(crc32c::crc32c(stored_key), value).to_le_bytes()
+    crc32c_append(crc32c(stored_key), value).to_le_bytes()
 }
 
 /// Returns the key and the value of a stored record, if the checksum matches.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Buf, BufMut, Bytes};
 use pando_proto::PgId;
+use pando_proto::checksum::crc32c;
 
 use crate::{Change, ObjectKey, PAGE_BYTES, Transaction};
 
@@ -54,11 +55,8 @@ impl Packing {
         if packed.len() > max_bytes {
             return None;
         }
-        let packing = Self {
-            plain_bytes: plain.len() as u32,
-            packed_bytes: packed.len() as u32,
-            checksum: crc32c::crc32c(&packed),
-        };
+        let packing =
+            Self { plain_bytes: plain.len() as u32, packed_bytes: packed.len() as u32, checksum: crc32c(&packed) };
         Some((packing, packed.into()))
     }
 
@@ -67,7 +65,7 @@ impl Packing {
     pub fn unpack(&self, stored: &[u8], plain: &mut [u8]) -> bool {
         let Some(packed) = stored.get(..self.packed_bytes as usize) else { return false };
         let Some(plain) = plain.get_mut(..self.plain_bytes as usize) else { return false };
-        crc32c::crc32c(packed) == self.checksum
+        crc32c(packed) == self.checksum
             && lz4_flex::block::decompress_into(packed, plain).is_ok_and(|length| length == plain.len())
     }
 
@@ -176,7 +174,7 @@ mod tests {
             let mut damaged = packed.to_vec();
             damaged[at] ^= 0xf0;
             assert!(!packing.unpack(&damaged, &mut [0; 900]));
-            let cut = Packing { packed_bytes: at as u32, checksum: crc32c::crc32c(&packed[..at]), ..packing };
+            let cut = Packing { packed_bytes: at as u32, checksum: crc32c(&packed[..at]), ..packing };
             assert!(!cut.unpack(&packed, &mut [0; 900]));
         }
         let mut stored = Vec::new();

@@ -4,6 +4,7 @@
 //! wrong key is detected, and so are flipped bits (I10).
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use pando_proto::checksum::crc32c_append;
 use pando_proto::{Ino, PgId, PoolId};
 
 use super::{EngineError, ObjectHeader, ObjectKey};
@@ -158,8 +159,8 @@ pub(crate) fn decode_header(key: &[u8], mut bytes: &[u8]) -> Result<ObjectHeader
 
 /// Returns the CRC32C of a value and its key.
 pub(crate) fn checksum(space: Space, key: &[u8], value: &[u8]) -> u32 {
-    let crc = crc32c::crc32c_append(space as u32, key);
-    crc32c::crc32c_append(crc, value)
+    let crc = crc32c_append(space as u32, key);
+    crc32c_append(crc, value)
 }
 
 /// Returns the stored form of a value: checksum and bytes.

@@ -7,6 +7,7 @@ use pando_osd_core::{
     Content, Cursor, LAST_OBJECT, Names, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, Patch,
     RecordPage, Span,
 };
+use pando_proto::checksum::crc32c_append;
 use pando_proto::{OsdId, PgId};
 use rustc_hash::FxHasher;
 
@@ -36,8 +37,8 @@ impl Digest {
     fn add(&mut self, bytes: &[u8]) {
         self.fast.write_usize(bytes.len());
         self.fast.write(bytes);
-        self.crc = crc32c::crc32c_append(self.crc, &(bytes.len() as u64).to_le_bytes());
-        self.crc = crc32c::crc32c_append(self.crc, bytes);
+        self.crc = crc32c_append(self.crc, &(bytes.len() as u64).to_le_bytes());
+        self.crc = crc32c_append(self.crc, bytes);
     }
 
     fn finish(&self) -> Bytes {

@@ -55,6 +55,8 @@ impl Metrics {
     pub fn scrape(&self) -> Scrape {
         let mut scrape = Scrape { part: self.part, families: self.registry.gather() };
         scrape.values("build_info", "The version of the program.", "version", [(env!("CARGO_PKG_VERSION"), 1.0)]);
+        let help = "Messages that this process has refused, because they had changed on their way.";
+        scrape.value("damaged_messages_total", help, pando_proto::checksum::damaged_messages() as f64);
         scrape
     }
 }

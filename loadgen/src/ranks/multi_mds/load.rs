@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
+use pando_proto::checksum::crc32c;
 use tokio::sync::{Semaphore, SetOnce};
 
 use super::workload::{Layout, Workload};
@@ -59,7 +60,7 @@ impl Load {
 
     /// Returns the content of the file that is created at a path.
     pub fn body(&self, path: &str) -> Body {
-        Body { seed: mix(self.seed, crc32c::crc32c(path.as_bytes()).into()), size: FILE_BYTES }
+        Body { seed: mix(self.seed, crc32c(path.as_bytes()).into()), size: FILE_BYTES }
     }
 
     /// Waits until all clients have called [`await_start`](Self::await_start).

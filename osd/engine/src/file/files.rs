@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lru::LruCache;
+use pando_proto::checksum::crc32c;
 use pando_proto::{Ino, PgId, PoolId};
 use pando_rpc::directory::{create_data_directory, create_durably, sync as sync_directory};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -186,7 +187,7 @@ impl Unsynced {
 
 /// Returns a hash of an object. The hash names its directory, so it is a part of the disk format.
 fn hash(pg: PgId, object: ObjectKey) -> u32 {
-    crc32c::crc32c(&object_key(pg, object))
+    crc32c(&object_key(pg, object))
 }
 
 fn parse_pg(name: &OsStr) -> Option<PgId> {

@@ -22,6 +22,7 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use pando_proto::checksum::crc32c;
 use pando_rpc::directory::sync as sync_directory;
 use rustix::fs::{IFlags, OFlags, fcntl_getfl, fcntl_setfl, ioctl_getflags, ioctl_setflags};
 
@@ -191,7 +192,7 @@ impl WriteAheadLog {
         out.put_u64_le(changes.replaced_bytes);
         out.put_slice(&changes.buffer);
         out.fill(0);
-        let checksum = crc32c::crc32c(&entry[12..length]);
+        let checksum = crc32c(&entry[12..length]);
         entry[8..12].copy_from_slice(&checksum.to_le_bytes());
         // This write is the commit. After an error, a part of the entry may be on the disk, or all of it.
         let write = || write_direct(&self.file, entry, offset).map_err(|error| (io_error(&error), error));
@@ -303,7 +304,7 @@ impl EntryScanner<'_> {
         let count = head.get_u32_le() as usize;
         let replaced_bytes = head.get_u64_le();
         let end = at + HEAD_BYTES + length;
-        if number <= applied || crc32c::crc32c(self.bytes.get(at + 12..end)?) != checksum {
+        if number <= applied || crc32c(self.bytes.get(at + 12..end)?) != checksum {
             return None;
         }
         let changes = SealedChanges::decode(self.bytes.slice(at + HEAD_BYTES..end), count, replaced_bytes)?;

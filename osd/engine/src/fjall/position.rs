@@ -4,6 +4,7 @@
 //! being written at a power cut. So each commit writes its number into this file after the journal was synced (R46). The
 //! file itself is not synced: after a power cut it may be old, but it never names a commit that was not synced.
 
+use pando_proto::checksum::crc32c;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
@@ -29,7 +30,7 @@ impl Position {
         let mut bytes = [0; BYTES];
         bytes[..8].copy_from_slice(&self.journal.to_le_bytes());
         bytes[8..16].copy_from_slice(&self.batch.to_le_bytes());
-        let checksum = crc32c::crc32c(&bytes[..16]);
+        let checksum = crc32c(&bytes[..16]);
         bytes[16..].copy_from_slice(&checksum.to_le_bytes());
         bytes
     }

@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
+use pando_proto::checksum::crc32c;
 
 use super::{PAGE_BYTES, SPAN_PAGES};
 use crate::compression::{FRAME_BYTES, Packing};
@@ -52,11 +53,11 @@ pub(super) struct Slot {
 
 impl Slot {
     pub fn new(page: u8, address: u64, content: &[u8]) -> Self {
-        Self { page, address, length: content.len() as u16, form: Form::Plain { checksum: crc32c::crc32c(content) } }
+        Self { page, address, length: content.len() as u16, form: Form::Plain { checksum: crc32c(content) } }
     }
 
     pub fn matches(&self, content: &[u8]) -> bool {
-        content.len() == usize::from(self.length) && self.form == Form::Plain { checksum: crc32c::crc32c(content) }
+        content.len() == usize::from(self.length) && self.form == Form::Plain { checksum: crc32c(content) }
     }
 
     pub fn frame(&self) -> Option<Frame> {

@@ -4,6 +4,7 @@ use std::sync::mpsc;
 
 use lsm_tree::KeyRange;
 use lsm_tree::compaction::MoveDown;
+use pando_proto::checksum::crc32c;
 use pando_test_support::disk::SmallDisk;
 use pando_test_support::wait::DEADLINE;
 
@@ -67,7 +68,7 @@ fn i9_a_commit_goes_on_although_the_fullest_level_is_too_large_to_merge() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store { table_bytes: 1024, ..open(dir.path()) };
     // With 400 KB each, level 5 is fuller than the new tables, and its merge into level 6 exceeds 50 tables.
-    let large: Vec<u8> = (0..100_000_u32).flat_map(|n| crc32c::crc32c(&n.to_le_bytes()).to_le_bytes()).collect();
+    let large: Vec<u8> = (0..100_000_u32).flat_map(|n| crc32c(&n.to_le_bytes()).to_le_bytes()).collect();
     for level in [6, 5] {
         add_table(&store, &large);
         store.headers.tree.compact(Arc::new(MoveDown(0, level)), 0).unwrap();
@@ -134,7 +135,7 @@ fn open_with_a_large_merge(dir: &Path) -> Store {
     let records = &store.records.tree;
     let add = |numbers: &[u32], level| {
         for number in numbers {
-            let noise = (0..1000).flat_map(|n| crc32c::crc32c(&(number << 10 | n).to_le_bytes()).to_le_bytes());
+            let noise = (0..1000).flat_map(|n| crc32c(&(number << 10 | n).to_le_bytes()).to_le_bytes());
             let _ =
                 records.insert(number.to_be_bytes(), noise.collect::<Vec<_>>(), store.database.supervisor.seqno.next());
         }
