@@ -56,6 +56,8 @@ pub struct Daemons {
     pub osds: BTreeMap<u32, Process>,
     /// Running ranks.
     pub mds: BTreeMap<u32, Process>,
+    /// Further flags for the next starts of an OSD (`osd-1`) or a rank (`mds-0`).
+    pub flags: BTreeMap<String, String>,
     /// Further environment variables of OSDs and ranks.
     environment: Vec<(&'static str, String)>,
     // This field is the last one, because the directory is removed after all processes have ended.
@@ -83,7 +85,8 @@ impl Daemons {
         let launch = mon_launch(dir.path(), &listen).words(&pools);
         bootstrap(Command::new(program(launch.program)?).args(&launch.args))?;
         let (mon, address) = start(dir.path(), "mon", &launch, &[])?;
-        let mut daemons = Self { address, mon, osds: BTreeMap::new(), mds: BTreeMap::new(), environment, dir };
+        let (osds, mds, flags) = Default::default();
+        let mut daemons = Self { address, mon, osds, mds, flags, environment, dir };
         for osd in 1..=3 {
             daemons.start_osd(osd)?;
         }
@@ -155,8 +158,7 @@ impl Daemons {
             running.kill();
         }
         let part = format!("osd-{osd}");
-        let launch = self.osd_launch(osd);
-        self.osds.insert(osd, start(self.dir.path(), &part, &launch, &self.environment)?.0);
+        self.osds.insert(osd, self.start_part(&part, self.osd_launch(osd))?);
         Ok(())
     }
 
@@ -167,8 +169,13 @@ impl Daemons {
     pub fn start_mds(&mut self, rank: u32) -> io::Result<()> {
         drop(self.mds.remove(&rank));
         let launch = Launch::rank(&self.address.to_string(), rank).words("--stop-with-stdin");
-        self.mds.insert(rank, start(self.dir.path(), &format!("mds-{rank}"), &launch, &self.environment)?.0);
+        self.mds.insert(rank, self.start_part(&format!("mds-{rank}"), launch)?);
         Ok(())
+    }
+
+    fn start_part(&self, part: &str, launch: Launch) -> io::Result<Process> {
+        let launch = launch.words(self.flags.get(part).map_or("", String::as_str));
+        Ok(start(self.dir.path(), part, &launch, &self.environment)?.0)
     }
 }
 

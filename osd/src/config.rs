@@ -74,6 +74,11 @@ pub struct Config {
 }
 
 impl Config {
+    /// Returns threads for the connections with large data in one direction.
+    pub(crate) fn threads_for_data(&self) -> pando_rpc::DataThreads {
+        pando_rpc::DataThreads::new(if self.inline_io { 0 } else { self.data_threads })
+    }
+
     /// Creates a configuration with defaults for everything else.
     pub fn new(mons: Vec<String>, listen: SocketAddr, storage: Storage) -> Self {
         Self {

@@ -164,6 +164,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle> {
     let osd = Arc::new(Osd {
         me,
         activity: Arc::clone(&activity),
+        links: Links::new(Arc::clone(&env.net), config.threads_for_data()),
         config,
         disk,
         compression: engine.compression().unwrap_or_default(),
@@ -178,7 +179,6 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle> {
         space: Arc::clone(&space),
         map: mon.watch(Arc::clone(&map), env.shutdown.clone()),
         mon: mon.clone(),
-        links: Links::new(Arc::clone(&env.net)),
         shutdown: env.shutdown.clone(),
         runtime: tokio::runtime::Handle::current(),
 
@@ -218,7 +218,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle> {
     let routes = services::routes(&osd).await;
     let failure = Arc::clone(&osd.failure);
     let stopped = pando_rpc::spawn(async move {
-        let threads = pando_rpc::DataThreads::new(if osd.config.inline_io { 0 } else { osd.config.data_threads });
+        let threads = osd.config.threads_for_data();
         let serving =
             pando_rpc::serve_with_threads(threads, listener, routes, env.shutdown.clone(), osd.map.subscribe());
         let serving = pando_rpc::spawn(serving);

@@ -53,7 +53,7 @@ pub mod for_tests {
     #[cfg(feature = "s3")]
     pub use crate::bucket::environment::Environment;
     pub use crate::engine_io::EngineIo;
-    pub use crate::links::{Links, Queue, frames};
+    pub use crate::links::{Links, Queue, encode, frames};
     pub use crate::pg::fetch::Fetch;
     pub use crate::pg::input::MapView;
     pub use crate::pgs::Osd;

@@ -1,21 +1,31 @@
-//! Streams between OSDs. An OSD opens a stream to each other OSD that it needs. The stream carries the messages of its
+//! Links between OSDs. An OSD opens a link to each other OSD that it needs. The link carries the messages of its
 //! placement groups as primaries, and brings the answers back.
+//!
+//! A link has two streams, which begin and end together. The first has the metadata pool and all answers. The second
+//! has the data pools, so large writes never delay metadata (R134). A link to or from release 0.6 has only the first.
+
+mod data_stream;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use futures_util::future::OptionFuture;
 use pando_mon_client::ClusterStamp;
+use pando_proto::ids::METADATA_POOL;
 use pando_proto::osd::replication_service_client::ReplicationServiceClient;
 use pando_proto::osd::{ReplicaFrame, ReplicaMessage};
 use pando_proto::{Error, MAX_MESSAGE_BYTES, OsdId};
-use pando_rpc::{Backoff, Keepalive, Net, queue};
+use pando_rpc::{Backoff, DataThreads, Keepalive, Net, queue};
 use parking_lot::Mutex;
 use prost::Message as _;
-use tokio::sync::oneshot;
-use tonic::Streaming;
+use tokio::sync::{RwLock, RwLockReadGuard, oneshot};
+use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
+use tonic::{Request, Streaming};
 
+use self::data_stream::DataStream;
+pub use self::data_stream::encode;
 use crate::pg::Input;
 use crate::pgs::Osd;
 use crate::wire;
@@ -29,46 +39,74 @@ const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The method of both streams.
+pub(crate) const REPLICATE: &str = "/pando.osd.v1.ReplicationService/Replicate";
+/// The metadata that has a [`LinkName`].
+pub(crate) const LINK_HEADER: &str = "pando-link";
+
 pub type Queue = queue::Sender<ReplicaMessage>;
 
-/// The streams of this OSD.
+/// The links of this OSD.
 pub struct Links {
     net: Arc<dyn Net>,
     stamp: ClusterStamp,
-    /// The streams that this OSD opens; `None` while a stream is closed.
-    outgoing: Mutex<BTreeMap<OsdId, Option<OutgoingStream>>>,
-    /// The streams that other OSDs have opened.
-    incoming: Mutex<BTreeMap<OsdId, PeerStreams>>,
+    /// The threads that send data.
+    threads: DataThreads,
+    /// The links that this OSD opens; `None` while a link is closed.
+    outgoing: Mutex<BTreeMap<OsdId, Option<OutgoingLink>>>,
+    /// The links that other OSDs have opened.
+    incoming: Mutex<BTreeMap<OsdId, PeerLinks>>,
 }
 
-/// A stream that this OSD has opened. It ends when this value is dropped, whatever the other side does.
-struct OutgoingStream {
+/// A link that this OSD has opened. It ends when this value is dropped, whatever the other side does.
+struct OutgoingLink {
     queue: Queue,
+    data_queue: Option<Queue>,
     _gone: oneshot::Sender<()>,
 }
 
-/// The streams that one other OSD has opened.
+/// The links that one other OSD has opened.
 #[derive(Default)]
-struct PeerStreams {
-    /// The queue of the answers; `None` while no stream is open.
+struct PeerLinks {
+    /// The queue of the answers; `None` while no link is open.
     queue: Option<Queue>,
-    /// The number of the newest stream. The lock is held while messages are delivered.
-    newest: Arc<tokio::sync::Mutex<u64>>,
+    /// The number of the newest link. The lock is shared while messages are delivered.
+    newest: Arc<RwLock<u64>>,
 }
 
-/// A stream that another OSD has opened.
-pub(crate) struct IncomingStream {
+/// The name of a link. The first stream asks with the number 0, and its answer has the name for the second stream.
+#[derive(Clone, Copy)]
+pub(crate) struct LinkName {
     pub from: OsdId,
-    newest: Arc<tokio::sync::Mutex<u64>>,
-    number: u64,
+    pub to: OsdId,
+    pub number: u64,
 }
 
-impl IncomingStream {
-    /// Returns a lock to hold while messages of this stream are delivered, or `None` if the other OSD has opened a
-    /// newer stream. So no message of an old stream follows the first message of the next one, which would break their
+impl LinkName {
+    pub fn of(metadata: &MetadataMap) -> Option<Self> {
+        let mut words = metadata.get(LINK_HEADER)?.to_str().ok()?.split(' ');
+        let mut osd = || words.next()?.parse().ok().map(OsdId);
+        Some(Self { from: osd()?, to: osd()?, number: words.next()?.parse().ok()? })
+    }
+
+    pub fn header(self) -> MetadataValue<Ascii> {
+        format!("{} {} {}", self.from.0, self.to.0, self.number).parse().expect("numbers are valid metadata")
+    }
+}
+
+/// A link that another OSD has opened.
+pub(crate) struct IncomingLink {
+    pub from: OsdId,
+    pub number: u64,
+    newest: Arc<RwLock<u64>>,
+}
+
+impl IncomingLink {
+    /// Returns a lock to hold while messages of this link are delivered, or `None` if the other OSD has opened a
+    /// newer link. So no message of an old link follows the first message of the next one, which would break their
     /// order.
-    pub async fn lock_if_newest(&self) -> Option<tokio::sync::MutexGuard<'_, u64>> {
-        let newest = self.newest.lock().await;
+    pub async fn lock_if_newest(&self) -> Option<RwLockReadGuard<'_, u64>> {
+        let newest = self.newest.read().await;
         (*newest == self.number).then_some(newest)
     }
 }
@@ -81,23 +119,24 @@ pub fn frames() -> (Queue, impl futures_util::Stream<Item = ReplicaFrame> + Send
 }
 
 impl Links {
-    pub fn new(net: Arc<dyn Net>) -> Self {
-        Self { net, stamp: ClusterStamp::default(), outgoing: Mutex::default(), incoming: Mutex::default() }
+    pub fn new(net: Arc<dyn Net>, threads: DataThreads) -> Self {
+        Self { net, threads, stamp: ClusterStamp::default(), outgoing: Mutex::default(), incoming: Mutex::default() }
     }
 
-    /// Returns whether the map shows the other OSD as up. Else no stream to it is needed.
+    /// Returns whether the map shows the other OSD as up. Else no link to it is needed.
     fn is_peer_up(osd: &Osd, to: OsdId) -> bool {
         osd.map.current().osds.get(&to).is_some_and(|found| found.up)
     }
 
-    /// Sends a message over the stream that this OSD has opened. The message is lost if the stream is closed: the
+    /// Sends a message over the link that this OSD has opened. The message is lost if the link is closed: the
     /// placement groups repeat what matters when it is open again.
     pub fn send(&self, osd: &Arc<Osd>, to: OsdId, message: ReplicaMessage) {
         let mut outgoing = self.outgoing.lock();
         match outgoing.get(&to) {
             Some(Some(open)) => {
-                if open.queue.push(message).is_err() {
-                    // The queue is full, or the stream broke. The stream ends with its queue.
+                let data_queue = open.data_queue.as_ref().filter(|_queue| message.pool != METADATA_POOL.0);
+                if data_queue.unwrap_or(&open.queue).push(message).is_err() {
+                    // The queue is full, or the stream broke. The link ends with its queues.
                     outgoing.insert(to, None);
                 }
             }
@@ -109,43 +148,48 @@ impl Links {
         }
     }
 
-    /// Sends an answer over the stream that the other OSD has opened.
+    /// Sends an answer over the link that the other OSD has opened.
     pub(crate) fn answer(&self, to: OsdId, message: ReplicaMessage) {
         if let Some(queue) = self.incoming.lock().get(&to).and_then(|incoming| incoming.queue.as_ref()) {
             let _ = queue.push(message);
         }
     }
 
-    /// Registers a stream that another OSD has opened.
-    pub(crate) async fn opened(&self, by: OsdId, queue: Queue) -> IncomingStream {
+    /// Registers a link that another OSD has opened.
+    pub(crate) async fn opened(&self, by: OsdId, queue: Queue) -> IncomingLink {
         let newest = Arc::clone(&self.incoming.lock().entry(by).or_default().newest);
-        let mut last = newest.lock().await;
+        let mut last = newest.write().await;
         *last += 1;
         let number = *last;
         if let Some(incoming) = self.incoming.lock().get_mut(&by) {
             incoming.queue = Some(queue);
         }
         drop(last);
-        IncomingStream { from: by, newest, number }
+        IncomingLink { from: by, newest, number }
     }
 
-    /// Ends the own side of a stream that another OSD has closed, so that it learns of it.
-    pub(crate) async fn ended(&self, stream: &IncomingStream) {
-        if stream.lock_if_newest().await.is_some()
-            && let Some(incoming) = self.incoming.lock().get_mut(&stream.from)
+    /// Returns the link to which a second stream belongs.
+    pub(crate) fn find(&self, LinkName { from, number, .. }: LinkName) -> Option<IncomingLink> {
+        Some(IncomingLink { from, number, newest: Arc::clone(&self.incoming.lock().get(&from)?.newest) })
+    }
+
+    /// Ends the answers of a link that has lost a stream, so that the other OSD learns of it.
+    pub(crate) async fn ended(&self, link: &IncomingLink) {
+        if let Some(_turn) = link.lock_if_newest().await
+            && let Some(incoming) = self.incoming.lock().get_mut(&link.from)
         {
             incoming.queue = None;
         }
     }
 
-    /// Ends all streams.
+    /// Ends all links.
     pub(crate) fn close(&self) {
         self.outgoing.lock().clear();
         self.incoming.lock().clear();
     }
 }
 
-/// Keeps a stream to another OSD open.
+/// Keeps a link to another OSD open.
 async fn keep_open(osd: Arc<Osd>, to: OsdId) {
     let stopped = osd.shutdown.clone();
     let opening = async {
@@ -157,8 +201,8 @@ async fn keep_open(osd: Arc<Osd>, to: OsdId) {
             } else {
                 osd.mon.osd_links().opened(to);
             }
-            if let Err(error) = run_stream(&osd, to).await {
-                tracing::debug!(%to, %error, "the stream to another OSD broke");
+            if let Err(error) = run_link(&osd, to).await {
+                tracing::debug!(%to, %error, "the link to another OSD broke");
             }
             if begun.elapsed() > MAX_RETRY_DELAY {
                 backoff.reset();
@@ -169,7 +213,7 @@ async fn keep_open(osd: Arc<Osd>, to: OsdId) {
     stopped.run_until_stopped(opening).await;
 }
 
-async fn run_stream(osd: &Arc<Osd>, to: OsdId) -> Result<(), Error> {
+async fn run_link(osd: &Arc<Osd>, to: OsdId) -> Result<(), Error> {
     let map = osd.map.current();
     let Some(address) = map.osds.get(&to).map(|found| found.address.clone()) else { return Ok(()) };
     // The id of an OSD does not identify the cluster: each cluster has an osd.1.
@@ -179,15 +223,26 @@ async fn run_stream(osd: &Arc<Osd>, to: OsdId) -> Result<(), Error> {
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let (queue, frames) = frames();
-    let Ok(opened) = tokio::time::timeout(OPEN_TIMEOUT, client.replicate(frames)).await else { return Ok(()) };
-    let mut replies = opened?.into_inner();
+    let mut request = Request::new(frames);
+    request.metadata_mut().insert(LINK_HEADER, LinkName { from: osd.me, to, number: 0 }.header());
+    let opening = async {
+        let (metadata, replies, _) = client.replicate(request).await?.into_parts();
+        let data = match metadata.get(LINK_HEADER) {
+            Some(link) => Some(DataStream::open(&osd.links, &address, link.clone()).await?),
+            None => None,
+        };
+        Ok::<_, Error>((replies, data.unzip()))
+    };
+    let Ok(opened) = tokio::time::timeout(OPEN_TIMEOUT, opening).await else { return Ok(()) };
+    let (mut replies, (data_queue, mut data)) = opened?;
     let (gone, ends) = oneshot::channel();
-    osd.links.outgoing.lock().insert(to, Some(OutgoingStream { queue, _gone: gone }));
+    osd.links.outgoing.lock().insert(to, Some(OutgoingLink { queue, data_queue, _gone: gone }));
     osd.mon.osd_links().opened(to);
     notify_pgs(osd, to, true).await;
     let broken = tokio::select! {
         broken = read_answers(osd, to, &mut replies) => broken,
-        // `send` has closed the stream.
+        Some(broken) = OptionFuture::from(data.as_mut().map(DataStream::ended)) => broken.map_err(Error::from),
+        // `send` has closed the link.
         _ = ends => Ok(()),
     };
     osd.links.outgoing.lock().insert(to, None);
@@ -209,7 +264,7 @@ async fn read_answers(osd: &Arc<Osd>, to: OsdId, replies: &mut Streaming<Replica
     Ok(())
 }
 
-/// Tells all placement groups that the stream to another OSD was opened or has broken.
+/// Tells all placement groups that the link to another OSD was opened or has broken.
 async fn notify_pgs(osd: &Arc<Osd>, other: OsdId, up: bool) {
     for sender in osd.senders() {
         let _ = sender.send(Input::Peer(other, up)).await;

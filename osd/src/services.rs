@@ -17,10 +17,12 @@ use pando_proto::osd::object_service_server::ObjectServiceServer;
 use pando_proto::osd::record_service_server::RecordServiceServer;
 use pando_proto::osd::replication_service_server::ReplicationServiceServer;
 use pando_proto::{Error, MAX_MESSAGE_BYTES, Reason, Result};
+use pando_rpc::bulk;
 use tokio::sync::oneshot;
 use tonic::Request;
-use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
+use tonic::service::{LayerExt as _, Routes};
+use tower::util::MapRequestLayer;
 
 use self::objects::Objects;
 use self::records::Records;
@@ -42,6 +44,9 @@ pub async fn routes(osd: &Arc<Osd>) -> Routes {
     let replication = ReplicationServiceServer::new(Replication(Arc::clone(osd)))
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
+    let diverting = |method: &'static str| MapRequestLayer::new(move |request| bulk::divert(method, request));
+    let objects = diverting("/pando.osd.v1.ObjectService/Write").named_layer(objects);
+    let replication = diverting(crate::links::REPLICATE).named_layer(replication);
     let check = {
         let osd = Arc::clone(osd);
         move |request: Request<()>| {

@@ -10,6 +10,7 @@
 //! | [`server`], [`mod@channel`] | servers and client connections with common limits; the port for metrics and the console |
 //! | [`pipe`], [`queue`] | many requests on one stream |
 //! | [`bulk`], [`DataThreads`] | calls whose data are not copied; the threads that carry them |
+//! | [`buffer`] | the pool of memory for large data |
 //! | [`directory`] | data directories that survive a power failure |
 //! | [`awaited`] | what a slow call waits for |
 //! | [`spawn`], [`spawn_on`] | tasks that cost little time to compile |
@@ -28,6 +29,7 @@
 pub mod audit;
 pub mod awaited;
 mod backoff;
+pub mod buffer;
 pub mod bulk;
 pub mod channel;
 pub mod clock;

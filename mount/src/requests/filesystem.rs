@@ -305,7 +305,7 @@ impl Filesystem for MountedFilesystem {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let (length, data) = (data.len() as u32, Bytes::copy_from_slice(data));
+        let (length, data) = (data.len() as u32, pando_rpc::buffer::Buffer::copy_of(data));
         if let Some(metrics) = &self.0.metrics {
             metrics.written_bytes.inc_by(length.into());
         }

@@ -8,7 +8,7 @@
 //! is not woken by the first transaction, but by a task that runs after those of the PGs. If that finds only one
 //! transaction, it may commit that itself (`in_place.rs`).
 //!
-//! Other threads compress large writes (`packers.rs`). Meanwhile, the transactions of other PGs may overtake them.
+//! Other threads compress and write large data (`preparers.rs`). Meanwhile, the transactions of other PGs may overtake them.
 //!
 //! While the disk is full, transactions wait, and are repeated until there is space (`full_disk.rs`).
 
@@ -28,14 +28,14 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::full_disk::FullDisk;
 use self::in_place::LoneCommits;
-use self::packers::{Packed, Packers};
+use self::preparers::{Preparation, Preparers};
 use super::read_pool::ReadCounter;
 use super::{Engine, EngineError, SAVED_MAP_PG, Transaction};
 use crate::Result;
 
 mod full_disk;
 mod in_place;
-mod packers;
+mod preparers;
 mod run;
 
 /// Reason why a transaction is not durable.
@@ -115,13 +115,13 @@ struct Waiting {
     transaction: Transaction,
     bytes: usize,
     done: oneshot::Sender<Outcome>,
-    /// The compressed writes; `None` if the transaction is stored as it is.
-    packed: Option<Packed>,
+    /// `None` if the commit does all the work.
+    preparation: Option<Arc<Preparation>>,
 }
 
 impl Waiting {
     fn is_ready(&self) -> bool {
-        self.packed.as_ref().is_none_or(|packed| packed.get().is_some())
+        self.preparation.as_ref().is_none_or(|preparation| preparation.result.get().is_some())
     }
 }
 
@@ -195,8 +195,8 @@ pub struct GroupCommit {
 
 struct Handle {
     group: Arc<GroupState>,
-    /// `None` if the engine does not compress, and in a simulation.
-    packers: Option<Packers>,
+    /// `None` if the engine prepares nothing, and in a simulation.
+    preparers: Option<Preparers>,
 }
 
 impl Drop for Handle {
@@ -226,12 +226,12 @@ impl GroupCommit {
         pando_rpc::spawn(run::deliver_outcomes(to_hand_out));
         pando_rpc::spawn(run::start_commits(Arc::clone(&group), Arc::downgrade(&engine)));
         let thread = Arc::clone(&group);
-        let packers = engine.compression().map(Packers::new);
+        let preparers = engine.compression().map(|switch| Preparers::new(switch, Arc::downgrade(&engine)));
         std::thread::Builder::new()
             .name("pando-commit".to_owned())
             .spawn(move || run::thread(&thread, engine, &outcomes))
             .map_err(|e| EngineError::Io(format!("cannot start the commit thread: {e}")))?;
-        Ok(Self { handle: Arc::new(Handle { group, packers }) })
+        Ok(Self { handle: Arc::new(Handle { group, preparers }) })
     }
 
     /// Starts a task for the commits on the current runtime. Each commit follows a sleep of `sync_latency` on tokio's
@@ -239,7 +239,7 @@ impl GroupCommit {
     pub fn inline(engine: Arc<dyn Engine>, sync_latency: Duration) -> Self {
         let group = GroupState::new(Limits::default(), ReadCounter::default());
         pando_rpc::spawn(run::task(Arc::clone(&group), engine, sync_latency));
-        Self { handle: Arc::new(Handle { group, packers: None }) }
+        Self { handle: Arc::new(Handle { group, preparers: None }) }
     }
 
     /// Queues a transaction, at the time of the call. The future resolves when the transaction is durable. The
@@ -264,11 +264,11 @@ impl GroupCommit {
         }
         // A commit will take the first transaction, and this one with it, unless the first one is not ready.
         let needs_wakeup = queue.waiting.front().is_none_or(|first| !first.is_ready());
-        // The lock keeps the signal of the compression from coming before the transaction is in the queue.
-        let packed = self.handle.packers.as_ref().and_then(|packers| packers.begin(group, &transaction));
-        let needs_wakeup = needs_wakeup && packed.is_none();
+        // The lock keeps the signal of the preparation from coming before the transaction is in the queue.
+        let preparation = self.handle.preparers.as_ref().and_then(|preparers| preparers.begin(group, &transaction));
+        let needs_wakeup = needs_wakeup && preparation.is_none();
         queue.bytes += bytes;
-        queue.waiting.push_back(Waiting { transaction, bytes, done, packed });
+        queue.waiting.push_back(Waiting { transaction, bytes, done, preparation });
         drop(queue);
         if needs_wakeup {
             group.submitted.notify_one();
@@ -331,9 +331,11 @@ impl GroupCommit {
         self.handle.group.lock().is_full()
     }
 
-    /// Returns the age of the commit that runs. Zero if none runs.
+    /// Returns the age of the oldest commit or large write that runs. Zero if none runs.
     pub fn committing_for(&self) -> Duration {
-        self.handle.group.lock().committing_since.map_or(Duration::ZERO, |since| since.elapsed())
+        let queue = self.handle.group.lock();
+        let writes = queue.waiting.iter().flat_map(|waiting| &waiting.preparation).map(|preparation| preparation.age());
+        writes.chain(queue.committing_since.map(|since| since.elapsed())).max().unwrap_or_default()
     }
 
     /// Returns the bytes of all transactions that were committed, are being committed, or wait.

@@ -94,7 +94,7 @@ impl Packing {
 /// Consecutive pages of a write, with their compressed form. The commit uses it for the pages that have this content in
 /// the end.
 #[derive(Clone, Debug)]
-pub struct PackedPages {
+pub(crate) struct PackedPages {
     pub(crate) pg: PgId,
     pub(crate) object: ObjectKey,
     pub(crate) first_page: u32,
@@ -150,7 +150,7 @@ impl Transaction {
 
 /// Returns the parts of a write that could be frames, each with the number of its first page. Bytes before the first
 /// border of a page are left out.
-fn split_into_frames(offset: u64, data: &Bytes) -> impl Iterator<Item = (u32, Bytes)> {
+pub(crate) fn split_into_frames(offset: u64, data: &Bytes) -> impl Iterator<Item = (u32, Bytes)> {
     let mut at = offset.next_multiple_of(PAGE_BYTES as u64);
     let mut rest = data.slice(data.len().min((at - offset) as usize)..);
     std::iter::from_fn(move || {

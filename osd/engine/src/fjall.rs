@@ -3,7 +3,7 @@
 //!
 //! | part | content |
 //! |---|---|
-//! | `log` | the write-ahead log |
+//! | `log`, `direct` | the write-ahead log; direct I/O |
 //! | `extents` | object data and bodies of small files in segment files, and the format of their index |
 //! | `tree` | records, headers and that index in the LSM tree of the crate `fjall`, and the collection of its garbage |
 //! | `pending` | the changes that are in the log, and not in the tree yet |
@@ -24,6 +24,7 @@
 //! - Only commits use the log. The thread has no access to it, so a commit may wait for the thread while it holds the
 //!   log.
 
+mod direct;
 mod extents;
 mod flusher;
 mod log;
@@ -44,7 +45,8 @@ use bytes::Bytes;
 use pando_proto::PgId;
 
 pub use self::extents::PAGE_BYTES;
-use self::extents::{Allocator, PageChanges, PagedView, Segments, WithBodies};
+pub(crate) use self::extents::PlacedWrite;
+use self::extents::{Allocator, PageChanges, PagedView, Reservations, Segments, WithBodies};
 use self::flusher::{BufferedTree, Flusher};
 use self::log::{MAX_FILE_BYTES, WriteAheadLog};
 use self::pending::{MergedValues, Pending};
@@ -54,7 +56,7 @@ use super::format::{self, Space};
 use super::stage::stage;
 use super::view::KvView;
 use super::{
-    Breakdown, Compression, DirectoryError, Engine, EngineError, EngineOptions, ObjectKey, PackedPages, ReadScope,
+    Breakdown, Compression, DirectoryError, Engine, EngineError, EngineOptions, ObjectKey, Prepared, ReadScope,
     Transaction, Usage, ViewReader,
 };
 use crate::Result;
@@ -114,10 +116,10 @@ impl FjallEngine {
         let [objects, bodies] = Allocator::load(&MergedValues::new(&tree, &pending)).map_err(name_damage)?;
         // A tree that cannot answer may have a damaged block, so reads have to look for blocks.
         let has_blocks = extents::has_blocks(&MergedValues::new(&tree, &pending)).unwrap_or(true);
-        let segments = Segments::open(dir, [objects, bodies])?;
-        let buffered = Arc::new(
-            BufferedTree::new(tree, segments, bodies, pending, options.compression.clone()).map_err(name_damage)?,
-        );
+        let reservations = Reservations::load(&MergedValues::new(&tree, &pending)).map_err(name_damage)?;
+        let segments = Segments::open(dir, [objects, bodies], &reservations)?;
+        let buffered = BufferedTree::new(tree, segments, reservations, bodies, pending, options.compression.clone());
+        let buffered = Arc::new(buffered.map_err(name_damage)?);
         Ok(Self {
             _flusher: Flusher::start(Arc::clone(&buffered), options.idle_flush_delay)?,
             _reclaimer: reclaimer::start(Arc::clone(&buffered))?,
@@ -160,19 +162,31 @@ impl FjallEngine {
 
 impl Engine for FjallEngine {
     fn commit(&self, transactions: &[Transaction]) -> Result<()> {
-        let mut packed = Vec::new();
-        if self.buffered.compression.is_on() {
-            transactions.iter().try_for_each(Transaction::check)?;
-            packed.extend(transactions.iter().flat_map(Transaction::pack));
-        }
-        self.commit_packed(transactions, &packed)
+        transactions.iter().try_for_each(Transaction::check)?;
+        let prepared = Vec::from_iter(transactions.iter().map(|transaction| self.prepare(transaction)));
+        self.commit_prepared(transactions, &Vec::from_iter(&prepared))
+    }
+
+    fn prepare(&self, transaction: &Transaction) -> Prepared {
+        let BufferedTree { tree, segments, reservations, compression, .. } = &*self.buffered;
+        let frames = if compression.is_on() { transaction.pack() } else { Vec::new() };
+        // Near the end of the disk, only commits take space, so that deletes keep their share of it (I9).
+        let has_room =
+            |bytes: u64| self.usage().is_ok_and(|it| it.bytes_until_reserve() >= 2 * bytes + it.reserve_bytes());
+        let claim = |bytes: u64| has_room(bytes) && tree.claim_space(bytes).is_ok();
+        let place = |(object, offset, data)| {
+            PlacedWrite::new((segments, reservations), (transaction.pg, object, offset), data, &frames, &claim)
+        };
+        // After an error, the commit writes the data itself, and meets the error again if it lasts.
+        let placed = transaction.large_writes().flat_map(place).collect();
+        Prepared { frames, placed }
     }
 
     fn compression(&self) -> Option<Compression> {
         Some(self.buffered.compression.clone())
     }
 
-    fn commit_packed(&self, transactions: &[Transaction], packed: &[PackedPages]) -> Result<()> {
+    fn commit_prepared(&self, transactions: &[Transaction], prepared: &[&Prepared]) -> Result<()> {
         let mut writer = self.writer.lock().map_err(|_| EngineError::Io("an earlier commit panicked".to_owned()))?;
         self.buffered.check()?;
 
@@ -183,7 +197,8 @@ impl Engine for FjallEngine {
         let view = self.paged(&values);
         let mut staged = stage(&view, transactions)?;
         let mut pages = PageChanges::new(&view, std::mem::take(&mut staged.blocks))?;
-        pages.use_frames(packed);
+        let settlement = pages.use_placed(&self.buffered.reservations, prepared);
+        pages.use_frames(prepared.iter().flat_map(|prepared| &prepared.frames));
         let spare_bytes = std::cell::LazyCell::new(|| self.buffered.tree.spare_bytes());
         pages.trim_frames(&view, |bytes| bytes + DISSOLVING_MARGIN_BYTES <= *spare_bytes);
         // The writer changes the pending changes, and may wait for the flush thread. Both need their write lock.
@@ -192,6 +207,9 @@ impl Engine for FjallEngine {
 
         // 2. The writer makes the result durable, and then visible.
         let outcome = writer.write(&staged, &pages);
+        if let (Ok(()), Some(settlement)) = (&outcome, &settlement) {
+            self.buffered.reservations.confirm(settlement);
+        }
         self.log_bytes.store(writer.log_bytes(), Ordering::Relaxed);
         self.saved_object_bytes.store(writer.saved_bytes(), Ordering::Relaxed);
         self.is_log_in_doubt.store(writer.is_in_doubt(), Ordering::Relaxed);

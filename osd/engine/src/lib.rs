@@ -11,7 +11,7 @@
 //! | [`file`](mod@file), [`memory`], `slate` | the engines with one file for each object, in memory, and in a bucket |
 //! | `view`, `stage` | the meaning of reads and of changes, which all engines share |
 //! | [`format`](mod@format) | keys, headers and checksums |
-//! | `compression` | the codec, and the compression of writes before their commit |
+//! | `compression`, `prepared` | the codec; the work on large writes before their commit |
 //! | [`directory`] | the data directory: its identity, format and lock |
 //! | `reopen` | the wrapper that opens an engine again after its disk was full |
 //! | `background` | the handle of a thread that ends with its engine |
@@ -30,6 +30,7 @@ pub mod file;
 pub mod fjall;
 pub mod format;
 pub mod memory;
+mod prepared;
 pub mod read_pool;
 mod reopen;
 #[cfg(feature = "s3")]
@@ -48,8 +49,9 @@ use smart_default::SmartDefault;
 
 pub use self::fjall::PAGE_BYTES;
 pub use commit::{CommitError, GroupCommit};
-pub use compression::{Compression, PackedPages};
+pub use compression::Compression;
 pub use directory::{Directory, DirectoryError};
+pub use prepared::Prepared;
 pub use read_pool::ReadPool;
 #[cfg(feature = "s3")]
 pub use slate::SlateEngine;
@@ -175,13 +177,18 @@ pub trait Engine: Send + Sync + 'static {
     /// disk is unknown until the engine is opened again.
     fn commit(&self, transactions: &[Transaction]) -> Result<()>;
 
-    /// Commits as [`commit`](Self::commit) does, with writes that another thread has compressed. No other write is
+    /// Compresses the data of a checked transaction, and writes the large ones to the disk. Any thread may call this.
+    fn prepare(&self, _transaction: &Transaction) -> Prepared {
+        Prepared::default()
+    }
+
+    /// Commits as [`commit`](Self::commit) does, with the work that other threads have done. No other write is
     /// compressed.
-    fn commit_packed(&self, transactions: &[Transaction], _packed: &[PackedPages]) -> Result<()> {
+    fn commit_prepared(&self, transactions: &[Transaction], _prepared: &[&Prepared]) -> Result<()> {
         self.commit(transactions)
     }
 
-    /// Returns the switch of the compression, if the engine has one.
+    /// Returns the switch of the compression, if the engine has one. Only such an engine prepares anything.
     fn compression(&self) -> Option<Compression> {
         None
     }

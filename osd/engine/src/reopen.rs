@@ -15,7 +15,7 @@ use pando_proto::PgId;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
 use super::{
-    Breakdown, Compression, DirectoryError, Engine, EngineError, PackedPages, ReadScope, Transaction, Usage, ViewReader,
+    Breakdown, Compression, DirectoryError, Engine, EngineError, Prepared, ReadScope, Transaction, Usage, ViewReader,
 };
 use crate::Result;
 use crate::background::BackgroundThread;
@@ -178,8 +178,12 @@ impl Engine for ReopeningEngine {
         self.commit_with(|engine| engine.commit(transactions))
     }
 
-    fn commit_packed(&self, transactions: &[Transaction], packed: &[PackedPages]) -> Result<()> {
-        self.commit_with(|engine| engine.commit_packed(transactions, packed))
+    fn prepare(&self, transaction: &Transaction) -> Prepared {
+        self.slot.read().as_deref().map(|engine| engine.prepare(transaction)).unwrap_or_default()
+    }
+
+    fn commit_prepared(&self, transactions: &[Transaction], prepared: &[&Prepared]) -> Result<()> {
+        self.commit_with(|engine| engine.commit_prepared(transactions, prepared))
     }
 
     fn compression(&self) -> Option<Compression> {

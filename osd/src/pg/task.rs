@@ -43,8 +43,8 @@ const LARGE_COMMIT_BYTES: usize = 64 << 10;
 /// Starts the task of a placement group.
 pub(crate) fn spawn(osd: &Arc<Osd>, id: PgId, view: Arc<MapView>) -> mpsc::Sender<Input> {
     let (sender, inputs) = mpsc::channel(MAX_QUEUED_INPUTS);
-    let osd = Arc::clone(osd);
-    pando_rpc::spawn(async move {
+    let (runtime, osd) = (&osd.runtime, Arc::clone(osd));
+    pando_rpc::spawn_on(runtime, async move {
         let stopped = osd.shutdown.clone();
         stopped.run_until_stopped(run(osd, id, view, inputs)).await;
     });

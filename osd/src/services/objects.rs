@@ -15,7 +15,7 @@ use pando_proto::osd::{
     TrimKind, TrimRequest, TrimResponse, WriteRequest, WriteResponse,
 };
 use pando_proto::{ClientId, Epoch, Error, OsdId, PgId, PoolId, Reason, Result};
-use pando_rpc::bulk::BulkMessage;
+use pando_rpc::bulk::{self, BulkMessage};
 use pando_rpc::{AnswerMemory, StreamMemory};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
@@ -180,7 +180,10 @@ impl ObjectService for Objects {
         Ok(Response::new(ObjectStream { objects: Self(Arc::clone(&self.0)), client, memory }.start(frames)))
     }
 
-    async fn write(&self, request: Request<WriteRequest>) -> Result<Response<WriteResponse>, Status> {
+    async fn write(&self, mut request: Request<WriteRequest>) -> Result<Response<WriteResponse>, Status> {
+        if let Some(mut messages) = bulk::diverted(&mut request) {
+            *request.get_mut() = messages.only().await?;
+        }
         let (client, request) = parts(request);
         Ok(Response::new(self.write_object(client.as_ref(), request).await?))
     }

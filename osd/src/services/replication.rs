@@ -2,14 +2,18 @@
 
 use std::sync::Arc;
 
-use futures_util::StreamExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
+use pando_proto::OsdId;
 use pando_proto::osd::replication_service_server::ReplicationService;
 use pando_proto::osd::{Fullness, ReplicaFrame};
+use pando_rpc::Peer;
+use pando_rpc::bulk::{self, Messages};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Replies;
+use crate::links::{self, IncomingLink, LINK_HEADER, LinkName};
 use crate::pgs::Osd;
-use crate::{links, wire};
+use crate::wire;
 
 pub(crate) struct Replication(pub Arc<Osd>);
 
@@ -19,56 +23,92 @@ impl ReplicationService for Replication {
 
     async fn replicate(
         &self,
-        request: Request<Streaming<ReplicaFrame>>,
+        mut request: Request<Streaming<ReplicaFrame>>,
     ) -> Result<Response<Self::ReplicateStream>, Status> {
-        let incoming = request.into_inner();
+        let osd = Arc::clone(&self.0);
+        let name = LinkName::of(request.metadata());
+        if name.is_some_and(|name| name.to != osd.me) {
+            return Err(Status::unavailable(format!("this address belongs to {} now", osd.me)));
+        }
+        if let Some(messages) = bulk::diverted(&mut request) {
+            let link = name.and_then(|name| osd.links.find(name)).ok_or_else(|| Status::unavailable("no such link"))?;
+            let runtime = Peer::of(&request).data_runtime().await;
+            let serving = pando_rpc::spawn_on(&runtime, serve_data(osd, link, messages));
+            let end = serving.into_stream().filter_map(async |_| None::<Result<ReplicaFrame, Status>>);
+            return Ok(Response::new(Box::pin(end)));
+        }
         let (queue, frames) = links::frames();
-        let osd = Arc::clone(&self.0);
-        let stopped = osd.shutdown.clone();
-        pando_rpc::spawn(async move { stopped.run_until_stopped(serve_stream(osd, incoming, queue)).await });
-        let osd = Arc::clone(&self.0);
+        let link = match name {
+            Some(name) => Link::Open(osd.links.opened(name.from, queue).await),
+            None => Link::Unnamed(queue),
+        };
+        let header = link.open().map(|link| LinkName { from: link.from, to: osd.me, number: link.number }.header());
+        pando_rpc::spawn(serve_first_stream(Arc::clone(&osd), link, request.into_inner()));
         let with_room = move |frame| {
             let (fullness, room) = osd.space.state_with(&osd.disk.commits);
             Ok(ReplicaFrame { room: Some(if fullness == Fullness::NotFull { room.until_full } else { 0 }), ..frame })
         };
-        Ok(Response::new(Box::pin(frames.map(with_room))))
+        let mut response = Response::new(Box::pin(frames.map(with_room)) as Self::ReplicateStream);
+        if let Some(header) = header {
+            response.metadata_mut().insert(LINK_HEADER, header);
+        }
+        Ok(response)
     }
 }
 
-async fn serve_stream(osd: Arc<Osd>, incoming: Streaming<ReplicaFrame>, queue: links::Queue) {
-    let mut stream = None;
-    deliver_messages(&osd, incoming, queue, &mut stream).await;
-    if let Some(stream) = stream {
-        osd.links.ended(&stream).await;
-    }
+enum Link {
+    /// An OSD of release 0.6 names itself only in its messages. The queue is that of the answers.
+    Unnamed(links::Queue),
+    Open(IncomingLink),
 }
 
-async fn deliver_messages(
-    osd: &Arc<Osd>,
-    mut incoming: Streaming<ReplicaFrame>,
-    queue: links::Queue,
-    stream: &mut Option<links::IncomingStream>,
-) {
-    let mut queue = Some(queue);
-    // The other side opens a broken stream again.
-    while let Ok(Some(frame)) = incoming.message().await {
-        for message in frame.messages {
-            let envelope = match wire::from_proto(message) {
-                Ok(envelope) => envelope,
-                Err(error) => {
-                    return tracing::warn!(%error, "closing a replication stream, because another OSD sent an invalid message");
-                }
-            };
-            if envelope.to != osd.me || !envelope.message.body.is_from_primary() {
-                // The address belonged to another OSD before.
-                return tracing::debug!(to = %envelope.to, "closing a replication stream that was meant for another OSD");
-            }
-            if let Some(queue) = queue.take() {
-                *stream = Some(osd.links.opened(envelope.from, queue).await);
-            }
-            let Some(stream) = stream.as_ref().filter(|stream| stream.from == envelope.from) else { return };
-            let Some(_turn) = stream.lock_if_newest().await else { return };
-            osd.deliver(envelope.pg, envelope.from, envelope.message).await;
+impl Link {
+    fn open(&self) -> Option<&IncomingLink> {
+        match self {
+            Self::Unnamed(_) => None,
+            Self::Open(link) => Some(link),
         }
     }
+}
+
+async fn serve_first_stream(osd: Arc<Osd>, mut link: Link, mut incoming: Streaming<ReplicaFrame>) {
+    let serving = async {
+        // The other side opens a broken link again.
+        loop {
+            let frame = incoming.message().await.ok()??;
+            if let Link::Unnamed(queue) = &link {
+                let first = frame.messages.first().filter(|first| OsdId(first.to) == osd.me)?;
+                link = Link::Open(osd.links.opened(OsdId(first.from), queue.clone()).await);
+            }
+            deliver(&osd, link.open()?, frame).await?;
+        }
+    };
+    let _: Option<Option<()>> = osd.shutdown.run_until_stopped(serving).await;
+    if let Some(link) = link.open() {
+        osd.links.ended(link).await;
+    }
+}
+
+async fn serve_data(osd: Arc<Osd>, link: IncomingLink, mut incoming: Messages) {
+    let serving = async {
+        loop {
+            deliver(&osd, &link, incoming.next().await.ok()??).await?;
+        }
+    };
+    let _: Option<Option<()>> = osd.shutdown.run_until_stopped(serving).await;
+    osd.links.ended(&link).await;
+}
+
+/// Gives the messages of a frame to their placement groups. Returns `None` if the link has to end.
+async fn deliver(osd: &Arc<Osd>, link: &IncomingLink, frame: ReplicaFrame) -> Option<()> {
+    for message in frame.messages {
+        let warn = |error: &_| tracing::warn!(%error, "closing a link, because another OSD sent an invalid message");
+        let envelope = wire::from_proto(message).inspect_err(warn).ok()?;
+        let is_expected =
+            (envelope.from, envelope.to) == (link.from, osd.me) && envelope.message.body.is_from_primary();
+        is_expected.then_some(())?;
+        let _turn = link.lock_if_newest().await?;
+        osd.deliver(envelope.pg, envelope.from, envelope.message).await;
+    }
+    Some(())
 }

@@ -10,7 +10,7 @@ use pando_osd::bucket::unchecked;
 use pando_osd::engine::Engine;
 use pando_osd::engine::memory::MemoryEngine;
 use pando_osd::for_tests::{
-    EngineIo, Links, MapView, Osd, OsdActivity, Queue, Space, frames, from_proto, routes, to_proto,
+    EngineIo, Links, MapView, Osd, OsdActivity, Queue, Space, encode, frames, from_proto, routes, to_proto,
 };
 use pando_osd::{Config, Storage};
 use pando_osd_core::{Body, Message};
@@ -60,7 +60,7 @@ fn osd(other: &str) -> Arc<Osd> {
         space: Arc::new(space),
         map: MapWatch::fixed(Arc::clone(&map)).0,
         mon: MonClient::new(Arc::clone(&net), vec!["127.0.0.1:1".to_owned()]).unwrap(),
-        links: Links::new(net),
+        links: Links::new(net, pando_rpc::DataThreads::new(1)),
         shutdown: Shutdown::default(),
 
         request_memory: Arc::new(tokio::sync::Semaphore::new(1024)),
@@ -124,8 +124,58 @@ async fn both_sides_of_a_stream_end_and_a_newer_stream_replaces_an_older() {
     shutdown.stop();
 }
 
-/// Accepts streams, and neither reads nor answers.
-struct Deaf(tokio::sync::mpsc::UnboundedSender<Streaming<ReplicaFrame>>);
+#[test]
+fn r134_a_frame_for_data_shares_its_large_writes_and_is_an_ordinary_message() {
+    use pando_proto::osd::{ObjectExtent, ReplicaEntry, StoredChange, replica_message, stored_change};
+    let large = bytes::Bytes::from(vec![7; 100_000]);
+    let write = |data| StoredChange {
+        change: Some(stored_change::Change::Write(ObjectExtent { object: Some(Default::default()), offset: 5, data })),
+    };
+    let changes = vec![write("small".into()), write(large.clone()), write("after".into())];
+    let entry = ReplicaEntry { changes, decided: Some(Default::default()), ..ReplicaEntry::default() };
+    let append = ReplicaMessage { body: Some(replica_message::Body::Append(entry)), ..probe(3, 0) };
+    let frame = ReplicaFrame { messages: vec![append.clone(), probe(1, 2), append], room: None };
+    let parts = encode(frame.clone()).finish();
+    assert_eq!(parts.iter().filter(|part| part.as_ptr() == large.as_ptr()).count(), 2);
+    assert_eq!(prost::Message::decode(&parts.concat()[5..]), Ok(frame));
+}
+
+#[tokio::test]
+async fn r134_data_use_a_second_stream_unless_the_other_osd_knows_none() {
+    for knows_links in [true, false] {
+        let (streams, mut opened) = tokio::sync::mpsc::unbounded_channel();
+        let routes = pando_rpc::standard_routes("pando.osd.v1").await;
+        let (address, shutdown) =
+            serve(routes.add_service(ReplicationServiceServer::new(Deaf(streams, knows_links)))).await;
+        let osd = osd(&address);
+        let send = |pool| osd.links.send(&osd, OTHER, ReplicaMessage { pool, ..probe(1, 1) });
+        let checking = async {
+            send(1);
+            let mut streams = vec![opened.recv().await.unwrap()];
+            if knows_links {
+                streams.extend(opened.recv().await);
+            }
+            let mut pools = Vec::new();
+            for stream in &mut streams {
+                // Messages are lost until the link is open.
+                let frame = loop {
+                    [1, 2].into_iter().for_each(send);
+                    if let Ok(frame) = tokio::time::timeout(Duration::from_millis(20), stream.message()).await {
+                        break frame.unwrap().unwrap();
+                    }
+                };
+                pools.push(std::collections::BTreeSet::from_iter(frame.messages.iter().map(|message| message.pool)));
+            }
+            assert_eq!(pools, if knows_links { vec![[1].into(), [2].into()] } else { vec![[1, 2].into()] });
+        };
+        tokio::time::timeout(DEADLINE, checking).await.expect("the messages arrive");
+        osd.shutdown.stop();
+        shutdown.stop();
+    }
+}
+
+/// Accepts streams, and neither reads nor answers. The flag says whether it knows the second stream of a link.
+struct Deaf(tokio::sync::mpsc::UnboundedSender<Streaming<ReplicaFrame>>, bool);
 
 #[tonic::async_trait]
 impl ReplicationService for Deaf {
@@ -136,7 +186,11 @@ impl ReplicationService for Deaf {
         request: Request<Streaming<ReplicaFrame>>,
     ) -> Result<Response<Self::ReplicateStream>, Status> {
         self.0.send(request.into_inner()).unwrap();
-        Ok(Response::new(futures_util::stream::pending()))
+        let mut response = Response::new(futures_util::stream::pending());
+        if self.1 {
+            response.metadata_mut().insert("pando-link", "1 2 1".parse().unwrap());
+        }
+        Ok(response)
     }
 }
 
@@ -145,7 +199,7 @@ impl ReplicationService for Deaf {
 async fn a_stream_whose_queue_is_full_is_opened_again() {
     let (streams, mut opened) = tokio::sync::mpsc::unbounded_channel();
     let routes = pando_rpc::standard_routes("pando.osd.v1").await;
-    let (address, shutdown) = serve(routes.add_service(ReplicationServiceServer::new(Deaf(streams)))).await;
+    let (address, shutdown) = serve(routes.add_service(ReplicationServiceServer::new(Deaf(streams, false)))).await;
     let osd = osd(&address);
     let message = || to_proto(PG, ME, OTHER, Message { config: 1, body: Body::Probe { ticket: 1 } });
     osd.links.send(&osd, OTHER, message());

@@ -9,6 +9,7 @@ use futures_util::FutureExt as _;
 use hyper::body::Incoming;
 use hyper::server::conn::http2::Builder;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::body::Body;
@@ -41,7 +42,9 @@ pub(super) async fn serve(io: Admitted, routes: Guarded, threads: Weak<DataThrea
     }
     // R87: a client has several such connections, and must not take the whole share of its user.
     peer.answer_share().forget_permits(CONNECTION_BYTES - pando_proto::MAX_MESSAGE_BYTES);
-    let Some(seat) = threads.upgrade().and_then(|threads| threads.seat()) else { return serving.await };
+    let seat = threads.upgrade().and_then(|threads| threads.seat());
+    peer.set_data_runtime(seat.as_ref().map_or_else(Handle::current, |seat| seat.runtime.clone()));
+    let Some(seat) = seat else { return serving.await };
     // The first runtime still watches the socket and the timers. Later calls begin on the new thread.
     let _ = seat.runtime.spawn(serving).await;
 }

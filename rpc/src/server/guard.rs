@@ -148,8 +148,8 @@ impl Guarded {
         // Routes are always ready.
         let Ok(mut response) = self.routes.call(request).await;
         if let Some(mut message) = response.extensions_mut().remove::<BulkMessage>() {
-            if let Some(call) = metered {
-                message.data = call.count_answer(message.data)?;
+            if let Some((call, data)) = metered.zip(message.0.last_mut()) {
+                *data = call.count_answer(std::mem::take(data))?;
             }
             let success = http::HeaderMap::from_iter([(Status::GRPC_STATUS, http::HeaderValue::from_static("0"))]);
             return Ok(response.map(|_| message.into_body(Some(success))));

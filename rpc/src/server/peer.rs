@@ -10,7 +10,8 @@ use futures_util::task::AtomicWaker;
 use pando_proto::access::Identity;
 use parking_lot::Mutex;
 use smart_default::SmartDefault;
-use tokio::sync::{Notify, Semaphore};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, Semaphore, SetOnce};
 use tokio::time::Instant;
 
 use super::budget::CONNECTION_BYTES;
@@ -43,6 +44,8 @@ struct ConnectionState {
     progress: Mutex<Option<Instant>>,
     /// A call has said that the connection carries only large data (R134).
     data_signal: Notify,
+    /// The runtime that carries the connection after that signal.
+    data_runtime: SetOnce<Handle>,
 }
 
 impl Peer {
@@ -97,6 +100,16 @@ impl Peer {
 
     pub(super) fn data_signal(&self) -> &Notify {
         &self.state.data_signal
+    }
+
+    pub(super) fn set_data_runtime(&self, runtime: Handle) {
+        let _ = self.state.data_runtime.set(runtime);
+    }
+
+    /// Waits until a connection for data has its thread, and returns the runtime of that. Only for calls that have said
+    /// that their connection is one.
+    pub async fn data_runtime(self) -> Handle {
+        self.state.data_runtime.wait().await.clone()
     }
 
     pub(super) fn answer_share(&self) -> Arc<Semaphore> {

@@ -9,6 +9,7 @@ use tempfile::TempDir;
 const VARIABLE: &str = "PANDO_TEST_FS";
 
 /// Mounts a file system of the kind `$1` with `$2` MiB on `$3`. Its image is deleted at once, and ends with the mount.
+/// If `$1` is a mount point, the image is a copy of its device.
 const MOUNT_SCRIPT: &str = r#"
 [ $1 != tmpfs ] || exec mount -t tmpfs -o size=$2m pando-test "$3"
 image=$3/image
@@ -20,6 +21,8 @@ quota) truncate -s $(($2 * 2))M "$image" && mkfs.ext4 -q -m 0 -b 4096 -O quota "
 xfs) TEST_DIR=1 TEST_DEV=1 QA_CHECK_FS=1 mkfs.xfs -q -d agcount=2 -l size=10m "$image" ;;
 # A small disk has no room for separate chunks of metadata.
 btrfs) mkfs.btrfs -q --mixed -m single "$image" ;;
+# The page cache of the device has blocks that were never written.
+/*) dd status=none if="$(findmnt --noheadings --output SOURCE $1)" of="$image" iflag=direct bs=1M ;;
 *) echo "there is no file system $1" >&2 && exit 1 ;;
 esac
 device=$(losetup --find --show "$image")
@@ -27,6 +30,9 @@ rm "$image"
 trap 'losetup --detach $device' EXIT
 if [ $1 = quota ]; then
   mount -o usrquota $device "$3" && setquota -u 0 0 $2M 0 0 "$3"
+elif [ $1 = ext4 ]; then
+  # Only a sync writes the journal, so a copy of the device shows what was synced.
+  mount -o commit=300 $device "$3"
 else
   mount $device "$3"
 fi
@@ -55,6 +61,14 @@ impl SmallDisk {
                 None
             }
         }
+    }
+
+    /// Mounts what a power cut would leave of an idle ext4 now.
+    ///
+    /// # Panics
+    /// The copy cannot be mounted.
+    pub fn after_power_cut(&self) -> Self {
+        Self::mount_kind(self.path().to_str().unwrap(), 1).expect("the file system recovers")
     }
 
     /// Returns the mount point.

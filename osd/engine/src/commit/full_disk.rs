@@ -37,7 +37,7 @@ impl FullDisk {
         self.stalled_pgs.insert(pg);
         // The sort is stable, so each PG keeps its order.
         waiting.make_contiguous().sort_by_key(|it| it.transaction.pg == pg);
-        // Only the first transaction of a PG can run, and only after its compression.
+        // Only the first transaction of a PG can run, and only after its preparation.
         let mut seen = self.stalled_pgs.clone();
         self.needs_pause = !waiting.iter().any(|it| seen.insert(it.transaction.pg) && it.is_ready());
     }

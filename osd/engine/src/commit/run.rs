@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::packers::Packed;
+use super::preparers::Preparation;
 use super::{CommitError, GroupState, Outcome, Queue, Waiting};
 use crate::{Engine, EngineError, Transaction};
 
@@ -143,8 +143,7 @@ pub(super) async fn task(group: Arc<GroupState>, engine: Arc<dyn Engine>, sync_l
 struct Batch {
     transactions: Vec<Transaction>,
     waiters: Vec<oneshot::Sender<Outcome>>,
-    /// The compressed writes of each transaction.
-    packed: Vec<Option<Packed>>,
+    preparations: Vec<Option<Arc<Preparation>>>,
     bytes: usize,
 }
 
@@ -154,7 +153,7 @@ fn take(queue: &mut Queue, group: &GroupState) -> Option<Batch> {
     let takes_one = queue.full_disk.as_ref().is_some_and(|disk| !disk.repeats_batch);
     let most = if takes_one { 1 } else { group.limits.batch_transactions.max(1) };
     let mut deleted_objects = 0;
-    // A transaction that is being compressed stays in the queue, with all later ones of its PG.
+    // A transaction that is being prepared stays in the queue, with all later ones of its PG.
     let mut held_pgs = BTreeSet::new();
     let mut held = 0;
     while let Some(next) = queue.waiting.get(held) {
@@ -175,7 +174,7 @@ fn take(queue: &mut Queue, group: &GroupState) -> Option<Batch> {
         batch.bytes += next.bytes;
         batch.transactions.push(next.transaction);
         batch.waiters.push(next.done);
-        batch.packed.push(next.packed);
+        batch.preparations.push(next.preparation);
     }
     if batch.transactions.is_empty() {
         return None;
@@ -209,7 +208,7 @@ fn commit(group: &GroupState, engine: &dyn Engine, mut batch: Batch) -> Outcomes
     if has_damaged_pg {
         return commit_individually(group, engine, batch);
     }
-    match commit_transactions(group, engine, &batch.transactions, &batch.packed, batch.bytes) {
+    match commit_transactions(group, engine, &batch.transactions, &batch.preparations, batch.bytes) {
         // Nothing was written, and the error does not name the transaction that has caused it.
         Err(CommitError::Damaged(_)) => commit_individually(group, engine, batch),
         Err(CommitError::Failed(EngineError::Full)) if requeue(group, engine, &mut batch) => Outcomes(Vec::new()),
@@ -226,7 +225,9 @@ fn commit_individually(group: &GroupState, engine: &dyn Engine, mut batch: Batch
         let known = group.lock().damaged.get(&pg).cloned();
         let outcome = match known {
             Some(error) => Err(CommitError::Damaged(error)),
-            None => commit_transactions(group, engine, std::slice::from_ref(transaction), &batch.packed[..1], bytes),
+            None => {
+                commit_transactions(group, engine, std::slice::from_ref(transaction), &batch.preparations[..1], bytes)
+            }
         };
         if outcome == Err(CommitError::Failed(EngineError::Full)) && requeue(group, engine, &mut batch) {
             break;
@@ -235,7 +236,7 @@ fn commit_individually(group: &GroupState, engine: &dyn Engine, mut batch: Batch
             group.lock().damaged.insert(pg, error.clone());
         }
         batch.transactions.remove(0);
-        batch.packed.remove(0);
+        batch.preparations.remove(0);
         done.push((batch.waiters.remove(0), outcome));
     }
     Outcomes(done)
@@ -258,12 +259,12 @@ fn requeue(group: &GroupState, engine: &dyn Engine, batch: &mut Batch) -> bool {
     }
     let transactions = batch.transactions.len();
     // The last transaction returns first, so that the queue has its old order.
-    for ((transaction, done), packed) in
-        batch.transactions.drain(..).zip(batch.waiters.drain(..)).zip(batch.packed.drain(..)).rev()
+    for ((transaction, done), preparation) in
+        batch.transactions.drain(..).zip(batch.waiters.drain(..)).zip(batch.preparations.drain(..)).rev()
     {
         let bytes = transaction.bytes();
         queue.bytes += bytes;
-        queue.waiting.push_front(Waiting { transaction, bytes, done, packed });
+        queue.waiting.push_front(Waiting { transaction, bytes, done, preparation });
     }
     let Queue { full_disk, waiting, .. } = &mut *queue;
     full_disk.get_or_insert_default().note_refusal(waiting, transactions, may_be_on_disk);
@@ -275,15 +276,15 @@ fn commit_transactions(
     group: &GroupState,
     engine: &dyn Engine,
     transactions: &[Transaction],
-    packed: &[Option<Packed>],
+    preparations: &[Option<Arc<Preparation>>],
     bytes: usize,
 ) -> Outcome {
     if let Some(error) = group.lock().poisoned.clone() {
         return Err(CommitError::Poisoned(error));
     }
-    let packed: Vec<_> = packed.iter().flatten().filter_map(|it| it.get()).flatten().cloned().collect();
+    let prepared: Vec<_> = preparations.iter().flatten().filter_map(|it| it.result.get()).collect();
     // A panic of the engine is a failed commit, so that the waiting callers get an error.
-    let result = catch_unwind(AssertUnwindSafe(|| engine.commit_packed(transactions, &packed)))
+    let result = catch_unwind(AssertUnwindSafe(|| engine.commit_prepared(transactions, &prepared)))
         .unwrap_or_else(|_| Err(EngineError::Io("the storage engine panicked".to_owned())));
     match result {
         Ok(()) => {
@@ -332,21 +333,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn r144_only_its_own_pg_waits_for_the_compression_of_a_transaction() {
+    fn r181_only_its_own_pg_waits_for_the_preparation_of_a_transaction() {
         let group = GroupState::new(Default::default(), Default::default());
         let mut queue = group.lock();
-        let unfinished = Packed::default();
-        for (bytes, index, packed) in
+        let unfinished = Arc::<Preparation>::default();
+        for (bytes, index, preparation) in
             [(1, 1, None), (2, 1, Some(unfinished.clone())), (4, 2, None), (8, 1, None), (16, 2, None)]
         {
             let transaction =
                 Transaction { pg: pando_proto::PgId { index, ..crate::SAVED_MAP_PG }, changes: Vec::new() };
             queue.bytes += bytes;
-            queue.waiting.push_back(Waiting { transaction, bytes, done: oneshot::channel().0, packed });
+            queue.waiting.push_back(Waiting { transaction, bytes, done: oneshot::channel().0, preparation });
         }
         let mut next = || take(&mut queue, &group).map(|batch| batch.bytes);
         assert_eq!([next(), next()], [Some(1 + 4 + 16), None]);
-        unfinished.set(Vec::new()).unwrap();
+        unfinished.result.set(Default::default()).unwrap();
         assert_eq!([next(), next()], [Some(2 + 8), None]);
     }
 }

@@ -3,7 +3,8 @@
 //! - Each page has an *address*. Addresses are given out in rising order, and never again. A segment file has the pages
 //!   of 16,384 consecutive addresses.
 //! - The index has one row for each *span* of 64 pages of an object, with their addresses and checksums.
-//! - A large write gets new addresses. Its pages are written and synced before the commit of the index.
+//! - A large write gets new addresses. Its pages are written and synced before the commit of the index. From 256 KiB on,
+//!   other threads write them directly, at addresses of their own. See `placed` and `reservations`.
 //! - A small write is a part of the log entry. Later it is written into the segment, over the old page if there is one.
 //! - A commit lists the addresses that it frees. Later they become holes, and a segment without pages is deleted.
 //! - With compression, up to 16 pages of a large write become one *frame*, which takes fewer addresses. See `frames`.
@@ -16,9 +17,12 @@ mod bodies;
 mod evacuation;
 mod frames;
 mod keys;
+mod placed;
 mod plan;
+mod popularity;
 mod readers;
 mod reclaim;
+mod reservations;
 mod row;
 mod segments;
 mod shared_pages;
@@ -30,8 +34,10 @@ pub(super) use allocator::Allocator;
 pub(super) use bodies::{BodyPlan, WithBodies, changes_body, whole_body};
 pub(super) use evacuation::Evacuation;
 pub(super) use keys::{is_logged_page, ranges_of};
+pub(crate) use placed::PlacedWrite;
 pub(super) use plan::{PageChanges, PagePlan};
 pub(super) use reclaim::{FreedPages, reclaim};
+pub(super) use reservations::Reservations;
 pub(super) use segments::Segments;
 pub(super) use view::{PagedView, has_blocks, write_logged_pages};
 

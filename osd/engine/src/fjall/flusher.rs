@@ -13,7 +13,8 @@ use parking_lot::{Condvar, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWri
 
 use super::Tree;
 use super::extents::{
-    Allocator, BodyPlan, Evacuation, FreedPages, Segments, changes_body, is_logged_page, write_logged_pages,
+    Allocator, BodyPlan, Evacuation, FreedPages, Reservations, Segments, changes_body, is_logged_page,
+    write_logged_pages,
 };
 use super::page_supply::PageSupply;
 use super::pending::{ChangeSet, Pending};
@@ -56,6 +57,8 @@ pub(super) struct BufferedTree {
     pub tree: Tree,
     /// The segments have the pages of the objects and of the bodies.
     pub segments: Segments,
+    /// The addresses of large writes.
+    pub reservations: Reservations,
     /// The switch says whether new bodies and objects are compressed.
     pub compression: Compression,
     /// The bytes that compression saves in bodies, for callers that must not wait for a batch.
@@ -78,6 +81,7 @@ impl BufferedTree {
     pub fn new(
         tree: Tree,
         segments: Segments,
+        reservations: Reservations,
         bodies: Allocator,
         pending: Pending,
         compression: Compression,
@@ -93,6 +97,7 @@ impl BufferedTree {
         Ok(Self {
             tree,
             segments,
+            reservations,
             compression,
             saved_body_bytes: AtomicU64::new(bodies.saved_bytes),
             bodies: Mutex::new(PageSupply::new(bodies)),

@@ -24,8 +24,9 @@ use std::path::Path;
 use bytes::{Buf as _, BufMut as _, Bytes};
 use pando_proto::checksum::crc32c;
 use pando_rpc::directory::sync as sync_directory;
-use rustix::fs::{IFlags, OFlags, fcntl_getfl, fcntl_setfl, ioctl_getflags, ioctl_setflags};
+use rustix::fs::{IFlags, OFlags, ioctl_getflags, ioctl_setflags};
 
+use super::direct::{self, aligned};
 use super::position::{Position, PositionFile};
 use super::sealed::SealedChanges;
 use crate::directory::if_present;
@@ -225,15 +226,6 @@ impl WriteAheadLog {
     }
 }
 
-/// Returns a part of `buffer` with this length, aligned for direct writes.
-fn aligned(buffer: &mut Vec<u8>, length: usize) -> &mut [u8] {
-    if buffer.len() < length + BLOCK_BYTES {
-        buffer.resize(length + BLOCK_BYTES, 0);
-    }
-    let skipped = buffer.as_ptr().align_offset(BLOCK_BYTES);
-    &mut buffer[skipped..skipped + length]
-}
-
 /// Reads the file. A missing file counts as empty.
 fn read(path: &Path) -> io::Result<Bytes> {
     let Some(file) = if_present(File::open(path))? else { return Ok(Bytes::new()) };
@@ -259,21 +251,13 @@ fn create(dir: &Path, path: &Path) -> io::Result<(u64, u64)> {
     Ok((secret, BLOCK_BYTES as u64))
 }
 
-/// Opens the file so that each write is durable. Some file systems have no direct writes.
+/// Opens the file so that each write is durable.
 fn open_direct(path: &Path) -> io::Result<File> {
-    let open = |flags: OFlags| File::options().write(true).custom_flags(flags.bits() as i32).open(path);
-    open(OFlags::DSYNC | OFlags::DIRECT).or_else(|_| open(OFlags::DSYNC))
+    File::options().write(true).custom_flags(OFlags::DSYNC.bits() as i32).open(path).map(direct::request)
 }
 
-/// Writes blocks. A file system with larger blocks may accept `O_DIRECT` at the open, and then refuse each write.
 fn write_direct(file: &File, blocks: &[u8], offset: u64) -> io::Result<()> {
-    match file.write_all_at(blocks, offset) {
-        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-            fcntl_setfl(file, fcntl_getfl(file)? - OFlags::DIRECT)?;
-            file.write_all_at(blocks, offset)
-        }
-        outcome => outcome,
-    }
+    direct::transfer(file, |file| file.write_all_at(blocks, offset))
 }
 
 /// Search for entries in the content of the file.

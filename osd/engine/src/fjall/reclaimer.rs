@@ -25,6 +25,7 @@ fn run(buffered: &BufferedTree, stopped: &mpsc::Receiver<()>) {
     let mut pause = INTERVAL;
     while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
         pause = INTERVAL;
+        buffered.reservations.release_if_idle(&buffered.segments);
         // On a full disk, a later batch may free the space that an earlier one needs.
         let (mut shared, freed): (Vec<_>, Vec<_>) = buffered.take_freed().into_iter().partition(FreedPages::are_shared);
         // The next round frees the evacuated pages, which makes room for further bodies.

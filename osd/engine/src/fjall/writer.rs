@@ -55,6 +55,8 @@ impl CommitWriter {
             return Err(EngineError::Full);
         }
 
+        self.buffered.segments.sync_direct_writes(&pages.unsynced)?;
+
         // The first plan puts small writes of objects into the log entry.
         let encode = |plan: &PagePlan| SealedChanges::with_values(staged, &plan.values, plan.garbage_bytes);
         let mut plan = pages.plan(self.supply.allocator, true);

@@ -18,8 +18,11 @@ const CHILD: &str = "PANDO_ENGINE_CRASH_CHILD";
 const OVERWRITTEN: u64 = 3;
 /// Size of an object. Its last block is partial, so that overwrites change partial blocks.
 const OVERWRITTEN_BYTES: usize = 40_000;
-/// Size from which on the file engine writes directly into the file.
-const MADE_ONCE_BYTES: usize = 100_000;
+
+/// The file engine writes both sizes directly into the file, and the default engine the larger one before the commit.
+fn made_once_bytes(number: u64) -> usize {
+    if number.is_multiple_of(2) { 100_000 } else { 300_000 }
+}
 
 fn pattern(number: u64, bytes: usize) -> Vec<u8> {
     pando_test_support::half_noise(number as usize, bytes)
@@ -50,7 +53,7 @@ fn transactions(last: u64) -> Vec<Transaction> {
                 put(b"last", &number.to_be_bytes()),
                 write(object(number % OVERWRITTEN), 0, &pattern(number, OVERWRITTEN_BYTES)),
                 put(&body_key(number % OVERWRITTEN), &pattern(number, body_bytes(number))),
-                write(made_once, 0, &pattern(number, MADE_ONCE_BYTES)),
+                write(made_once, 0, &pattern(number, made_once_bytes(number))),
             ];
             changes.extend(small_bodies(number).map(|(key, value)| put(&key, &value)));
             if number > 20 {
@@ -131,7 +134,8 @@ fn check(engine: &dyn Engine, acknowledged: u64) {
         .map(|number| (object(number % OVERWRITTEN), number, OVERWRITTEN_BYTES))
         .collect();
     objects.extend(
-        (last.saturating_sub(20) + 1..=last).map(|number| (object(OVERWRITTEN + number), number, MADE_ONCE_BYTES)),
+        (last.saturating_sub(20) + 1..=last)
+            .map(|number| (object(OVERWRITTEN + number), number, made_once_bytes(number))),
     );
     for (object, number, length) in &objects {
         let bytes = engine.read(PG, *object, 0, u64::MAX).unwrap();

@@ -20,7 +20,7 @@ const PAGE: u64 = 4096;
 const MIB: u64 = 1 << 20;
 
 fn first_segment(dir: &Path) -> PathBuf {
-    dir.join("extents/00000000")
+    dir.join("extents/400000000")
 }
 
 pub fn bytes_on_disk(dir: &Path) -> u64 {
@@ -78,7 +78,7 @@ fn i10_a_missing_short_foreign_or_changed_segment_is_named_and_can_be_replaced()
         assert!(store.engine().read(PG, object(0), 0, MIB).is_err(), "{cause}, with the file open");
         store.reopen();
         let error = store.engine().read(PG, object(0), 0, MIB).unwrap_err();
-        let is_named = error.to_string().contains(&format!("extents/00000000 {cause}"));
+        let is_named = error.to_string().contains(&format!("extents/400000000 {cause}"));
         assert!(is_named && matches!(error, EngineError::Corrupt { .. }), "{error}");
         assert_eq!(store.engine().get(PG, b"record").unwrap().unwrap(), "value");
         store.commit(vec![Change::Forget { object: object(0) }, write(object(0), 0, &data)]);

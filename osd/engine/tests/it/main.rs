@@ -12,6 +12,7 @@ mod directory;
 mod extents;
 mod file;
 mod full;
+mod large_writes;
 mod last_space;
 mod log;
 mod model;

@@ -5,6 +5,8 @@ use pando_osd_engine::fjall::Tree;
 use pando_osd_engine::format::BLOCK_BYTES;
 use pando_osd_engine::{Change, Engine as _, EngineKind, ObjectKey, Transaction};
 use pando_proto::{Ino, PgId, PoolId};
+use pando_rpc::buffer::Buffer;
+use pando_test_support::{half_noise, noise};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -14,6 +16,10 @@ use crate::store::{Store, options};
 #[derive(Clone, Debug)]
 enum Step {
     Commit(Vec<Transaction>),
+    /// The transaction waits with its prepared pages, also beyond a restart.
+    Prepare(Transaction),
+    /// One of the waiting transactions is committed, or else dropped.
+    Finish(usize, bool),
     Reopen,
     Crash,
     SwitchCompression,
@@ -65,18 +71,36 @@ fn change() -> impl Strategy<Value = Change> {
 fn transaction() -> impl Strategy<Value = Transaction> {
     let pg = prop_oneof![Just((1, 0)), Just((1, u32::MAX)), Just((2, 0))];
     // Some of these bodies share pages.
-    let small_body = (body_key(), 0..3000usize, any::<u8>()).prop_map(|(key, length, seed)| Change::Put {
-        key,
-        value: pando_test_support::half_noise(seed.into(), length).into(),
-    });
+    let small_body = (body_key(), 0..3000usize, any::<u8>())
+        .prop_map(|(key, length, seed)| Change::Put { key, value: half_noise(seed.into(), length).into() });
     (pg, prop_oneof![4 => vec(change(), 1..6), 1 => vec(small_body, 8..20)])
         .prop_map(|((pool, index), changes)| Transaction { pg: PgId { pool: PoolId(pool), index }, changes })
 }
 
+/// Returns a transaction with a write that can be prepared, and perhaps with later changes.
+fn large_transaction() -> impl Strategy<Value = Transaction> {
+    let length = prop_oneof![Just(256 << 10), 256usize << 10..400 << 10];
+    (transaction(), 0..3usize, object(), position(), length, 0..3usize).prop_map(
+        |(mut transaction, later, object, offset, length, seed)| {
+            let bytes = if seed == 0 { noise(7, length) } else { half_noise(seed, length) };
+            transaction.changes.truncate(later);
+            transaction.changes.insert(0, Change::Write { object, offset, data: Buffer::copy_of(&bytes) });
+            transaction
+        },
+    )
+}
+
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     vec(
-        prop_oneof![4 => vec(transaction(), 1..4).prop_map(Step::Commit), 1 => Just(Step::Reopen), 1 => Just(Step::Crash), 2 => Just(Step::SwitchCompression)],
-        1..13,
+        prop_oneof![
+            4 => vec(transaction(), 1..4).prop_map(Step::Commit),
+            2 => large_transaction().prop_map(Step::Prepare),
+            2 => (any::<usize>(), prop::bool::weighted(0.8)).prop_map(|(pick, is_kept)| Step::Finish(pick, is_kept)),
+            1 => Just(Step::Reopen),
+            1 => Just(Step::Crash),
+            2 => Just(Step::SwitchCompression),
+        ],
+        1..17,
     )
 }
 
@@ -99,8 +123,18 @@ fn run_on_blocks(old: &[Transaction], steps: Vec<Step>) {
 }
 
 fn run_from(mut store: Store, mut model: Model, steps: Vec<Step>) {
+    let mut waiting = Vec::new();
     for step in steps {
         match step {
+            Step::Prepare(transaction) => waiting.push((store.engine().prepare(&transaction), transaction)),
+            Step::Finish(..) if waiting.is_empty() => continue,
+            Step::Finish(pick, is_kept) => {
+                let (prepared, transaction) = waiting.remove(pick % waiting.len());
+                if is_kept {
+                    model.apply(&transaction);
+                    store.engine().commit_prepared(&[transaction], &[&prepared]).unwrap();
+                }
+            }
             Step::Commit(transactions) => {
                 store.engine().commit(&transactions).unwrap();
                 for transaction in &transactions {
@@ -115,6 +149,22 @@ fn run_from(mut store: Store, mut model: Model, steps: Vec<Step>) {
     }
     store.reopen();
     model.compare(&**store.engine());
+    if store.path().join("extents").exists() {
+        check_that_no_page_is_lost(store);
+    }
+}
+
+fn check_that_no_page_is_lost(mut store: Store) {
+    let engine = store.engine();
+    engine.commit(&[]).unwrap();
+    for pg in engine.pgs().unwrap() {
+        let objects = engine.list_objects(pg, None, 100).unwrap().into_iter();
+        engine
+            .commit(&[Transaction { pg, changes: objects.map(|(object, _)| Change::Forget { object }).collect() }])
+            .unwrap();
+    }
+    store.reopen();
+    crate::large_writes::wait_for_space(store.path(), 0);
 }
 
 fn cases(cases: u32) -> ProptestConfig {

@@ -3,6 +3,7 @@
 mod acls;
 mod basics;
 mod failures;
+mod flipped_bits;
 mod handles;
 mod inline_limits;
 mod many_subtrees;

@@ -10,7 +10,9 @@ use crate::format::{self, Space};
 use crate::view::KeyValues;
 use crate::{EngineError, Result};
 
-/// First address, and first number of a list, of the bodies. Objects reach it after 2 EiB of writes.
+/// First address of the writes that come before their commit. Other pages of objects reach it after 1 EiB of writes.
+pub(super) const FIRST_OF_LARGE_WRITES: u64 = 1 << 48;
+/// First address, and first number of a list, of the bodies.
 pub(super) const FIRST_OF_BODIES: u64 = 1 << 49;
 
 /// Shared pages that one batch evacuates, at most.
@@ -103,11 +105,13 @@ impl Allocator {
             values.push((KeyKind::Freed.numbered(self.next_list), list));
             self.next_list += 1;
         }
-        if *self != before {
-            let state =
-                [self.store_id, self.next_address, self.next_list, self.saved_bytes].map(u64::to_le_bytes).concat();
-            values.push((self.kind.key(), state.into()));
-        }
+        values.extend((*self != before).then(|| self.stored()));
         values
+    }
+
+    /// Returns the key and the value of this state.
+    pub(super) fn stored(&self) -> (Vec<u8>, Bytes) {
+        let state = [self.store_id, self.next_address, self.next_list, self.saved_bytes].map(u64::to_le_bytes).concat();
+        (self.kind.key(), state.into())
     }
 }

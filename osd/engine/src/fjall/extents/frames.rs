@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::plan::SpanChange;
 use super::row::{Form, Frame, Slot};
 use super::{PAGE_BYTES, PageChanges, PagedView, SPAN_PAGES};
-use crate::PackedPages;
+use crate::compression::PackedPages;
 use crate::view::KeyValues;
 
 /// A frame that has no address yet.
@@ -24,11 +24,12 @@ type ExtentReader<'r> = &'r dyn Fn(&[Slot]) -> Option<Bytes>;
 
 impl PageChanges {
     /// Replaces changed pages by the frames that have their content.
-    pub fn use_frames(&mut self, packed: &[PackedPages]) {
+    pub(crate) fn use_frames<'p>(&mut self, packed: impl Iterator<Item = &'p PackedPages>) {
         for pages in packed {
-            let name = (pages.pg, pages.object, pages.first_page / SPAN_PAGES);
-            if let Ok(at) = self.spans.binary_search_by_key(&name, |(name, _)| *name) {
-                self.spans[at].1.use_frame(pages);
+            if let Some(span) = self.span_mut(pages.pg, pages.object, pages.first_page)
+                && let Some(slots) = span.take_pages_of(pages)
+            {
+                span.frames.push(NewFrame { packed: pages.packed.clone(), slots });
             }
         }
     }
@@ -44,7 +45,8 @@ impl PageChanges {
             // A damaged frame stays as it is, until a read or a scrub reports it.
             let read = |extent: &[Slot]| {
                 let mut pages = vec![0; extent.len() * PAGE_BYTES];
-                view.read_extent(*pg, *object, *span, extent, &mut pages).ok()?;
+                view.read_extent(*pg, *object, *span * SPAN_PAGES + u32::from(extent[0].page), extent, &mut pages)
+                    .ok()?;
                 Some(Bytes::from(pages))
             };
             change.shorten_in_place(&read);
@@ -62,20 +64,19 @@ impl PageChanges {
 }
 
 impl SpanChange {
-    fn use_frame(&mut self, pages: &PackedPages) {
+    /// Removes the changed pages that a frame has, if it saves space. Returns them without an address.
+    pub(super) fn take_pages_of(&mut self, pages: &PackedPages) -> Option<Vec<Slot>> {
         let frame = Frame { first_page: (pages.first_page % SPAN_PAGES) as u8, packing: pages.packing };
-        // A page has another content if a later change of the commit has hit it, or if the write ends before its old end.
         let slots: Vec<Slot> = (frame.first_page..)
             .zip(pages.plain.chunks(PAGE_BYTES))
-            .filter(|(page, content)| self.pages.get(page).is_some_and(|staged| staged.as_deref() == Some(*content)))
+            .filter(|(page, content)| self.has_content(*page, content))
             .map(|(page, content)| Slot { page, address: 0, length: content.len() as u16, form: Form::Framed(frame) })
             .collect();
-        if slots.len() > frame.packing.packed_pages() {
-            for slot in &slots {
-                self.pages.remove(&slot.page);
-            }
-            self.frames.push(NewFrame { packed: pages.packed.clone(), slots });
+        (slots.len() > frame.packing.packed_pages()).then_some(())?;
+        for slot in &slots {
+            self.pages.remove(&slot.page);
         }
+        Some(slots)
     }
 
     /// Leaves the pages that only lose their end in their frames. A full disk accepts truncations (I9).
@@ -98,7 +99,7 @@ impl SpanChange {
     fn unchanged_slots_at(&self, address: u64) -> Vec<Slot> {
         let is_changed = |page: u8| {
             self.pages.contains_key(&page)
-                || self.frames.iter().flat_map(|frame| &frame.slots).any(|slot| slot.page == page)
+                || self.frames.iter().flat_map(|frame| &frame.slots).chain(&self.placed).any(|slot| slot.page == page)
         };
         self.row.slots().iter().filter(|slot| slot.address == address && !is_changed(slot.page)).copied().collect()
     }

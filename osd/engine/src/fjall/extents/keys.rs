@@ -21,6 +21,8 @@ pub(super) enum KeyKind {
     Allocator = b'a',
     /// The state of the allocator of the bodies.
     BodyAllocator = b'b',
+    /// The next address of large writes, and the earlier ones that are only reserved.
+    Reservations = b'r',
     /// A bitmap of the pages of a segment that are holes again.
     Holes = b'h',
     /// The addresses that one commit has freed.
@@ -74,6 +76,13 @@ fn successor(mut key: Vec<u8>) -> Vec<u8> {
 /// Returns the number of the span or page in a key of [`KeyKind::of_object`].
 pub(super) fn last_number(key: &[u8]) -> u32 {
     key.last_chunk().map_or(0, |bytes| u32::from_be_bytes(*bytes))
+}
+
+/// Changes that number.
+pub(super) fn set_last_number(key: &mut [u8], number: u32) {
+    if let Some(bytes) = key.last_chunk_mut() {
+        *bytes = number.to_be_bytes();
+    }
 }
 
 pub fn is_logged_page(change: &SealedChange) -> bool {

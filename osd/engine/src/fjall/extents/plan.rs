@@ -1,7 +1,9 @@
 //! Choice of addresses for the pages that a commit changes, and the new rows of the index.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes};
 use pando_proto::PgId;
@@ -29,6 +31,8 @@ pub(super) struct SpanChange {
     pub pages: BTreeMap<u8, Option<Bytes>>,
     /// The frames that the commit writes. Their pages are not among `pages`.
     pub frames: Vec<NewFrame>,
+    /// The pages that were written before the commit. They are not among `pages` either.
+    pub placed: Vec<Slot>,
     /// The row before the commit, except that pages in frames have their new lengths.
     pub row: Row,
 }
@@ -36,6 +40,13 @@ pub(super) struct SpanChange {
 impl SpanChange {
     fn written_pages(&self) -> usize {
         self.pages.values().flatten().count()
+    }
+
+    /// Returns true if a page has this content after the commit. It has another if a later change of the commit has hit
+    /// it, or if the write ends before its old end.
+    pub fn has_content(&self, page: u8, content: &[u8]) -> bool {
+        let staged = self.pages.get(&page).and_then(Option::as_deref);
+        staged.is_some_and(|staged| std::ptr::eq(staged, content) || staged == content)
     }
 }
 
@@ -46,6 +57,12 @@ pub struct PageChanges {
     pub(super) spans: Vec<((PgId, ObjectKey, u32), SpanChange)>,
     /// The keys and lengths of the blocks whose pages are all among the changes.
     replaced_blocks: Vec<(Vec<u8>, u32)>,
+    /// The reserved addresses that no row will name.
+    pub(super) unused: Vec<Range<u64>>,
+    /// The new stored form of the reservations, if the commit ends any.
+    pub(super) reservations: Option<Bytes>,
+    /// The segments with placed pages, and the descriptors that have written them.
+    pub unsynced: Vec<(u64, Arc<File>)>,
 }
 
 impl PageChanges {
@@ -82,6 +99,12 @@ impl PageChanges {
         Ok(changes)
     }
 
+    /// Returns the changes of the span that has a page.
+    pub(super) fn span_mut(&mut self, pg: PgId, object: ObjectKey, page: u32) -> Option<&mut SpanChange> {
+        let at = self.spans.binary_search_by_key(&(pg, object, page / SPAN_PAGES), |(name, _)| *name).ok()?;
+        Some(&mut self.spans[at].1)
+    }
+
     /// Gives addresses to the pages. Without `may_log`, all pages get new ones, and none goes into the log.
     pub fn plan(&self, allocator: Allocator, may_log: bool) -> PagePlan {
         let mut plan = PagePlan {
@@ -108,7 +131,13 @@ impl PageChanges {
             plan.values.push((key.clone(), None));
             plan.garbage_bytes += u64::from(*length);
         }
-        let accounts = plan.allocator.account(allocator, &plan.freed);
+        self.unused.iter().for_each(|range| plan.free(range.start, range.end - range.start));
+        let mut accounts = plan.allocator.account(allocator, &plan.freed);
+        if let Some(reservations) = &self.reservations {
+            accounts.push((KeyKind::Reservations.key(), reservations.clone()));
+            // The segments have the id of the store, which only the allocator's state keeps.
+            accounts.extend((plan.allocator == allocator).then(|| allocator.stored()));
+        }
         plan.values.extend(accounts.into_iter().map(|(key, value)| (key, Some(value))));
         plan
     }
@@ -162,14 +191,16 @@ impl PagePlan {
         // R144: a page in a frame has no address of its own, so nothing is ever written over a frame.
         let own_address =
             |page: u8| change.row.get(page).filter(|slot| slot.frame().is_none()).map(|slot| slot.address);
+        let mut new_slots = change.placed.clone();
         for frame in &change.frames {
             let address = self.allocator.place(frame.packed.clone(), &mut self.direct_pages);
-            for slot in &frame.slots {
-                if let Some(old) = own_address(slot.page) {
-                    self.free(old, 1);
-                }
-                row.set(Slot { address, ..*slot });
+            new_slots.extend(frame.slots.iter().map(|slot| Slot { address, ..*slot }));
+        }
+        for slot in new_slots {
+            if let Some(old) = own_address(slot.page) {
+                self.free(old, 1);
             }
+            row.set(slot);
         }
         for (page, content) in &change.pages {
             let old = own_address(*page);

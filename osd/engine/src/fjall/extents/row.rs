@@ -69,11 +69,16 @@ impl Slot {
 
     /// Returns whether the next slot belongs to the same extent.
     pub fn is_continued_by(&self, next: &Self) -> bool {
+        next.page == self.page + 1 && self.adjoins(next)
+    }
+
+    /// Returns whether one read can return this page and the next one, which may be in the next span.
+    pub fn adjoins(&self, next: &Self) -> bool {
         let is_adjacent = match (self.form, next.form) {
             (Form::Plain { .. }, Form::Plain { .. }) => next.address == self.address + 1,
             _ => next.address == self.address,
         };
-        usize::from(self.length) == PAGE_BYTES && next.page == self.page + 1 && is_adjacent
+        usize::from(self.length) == PAGE_BYTES && is_adjacent
     }
 }
 

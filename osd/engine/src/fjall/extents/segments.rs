@@ -10,19 +10,23 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use lru::LruCache;
+use pando_rpc::buffer::{LARGE_BYTES, is_aligned};
 use pando_rpc::directory::{create_durably, sync as sync_directory};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::{Errno, pwritev};
 
+use super::allocator::{FIRST_OF_BODIES, FIRST_OF_LARGE_WRITES};
+use super::popularity::Popularity;
 use super::readers::Readers;
 use super::sizes::{SegmentBytes, SegmentSizes};
-use super::{Allocator, PAGE_BYTES, SEGMENT_PAGES};
+use super::{Allocator, PAGE_BYTES, Reservations, SEGMENT_PAGES};
 use crate::directory::if_present;
+use crate::fjall::direct;
 use crate::read_pool::note_progress;
 use crate::{DirectoryError, EngineError, Result, io_error};
 
@@ -32,6 +36,9 @@ const MAGIC: [u8; 8] = *b"PandoEx1";
 const MAX_OPEN_FILES: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 /// Pages of one system call. Each may need two buffers, and Linux takes 1,024.
 const MAX_PAGES_PER_WRITE: usize = 512;
+/// Threads that write scattered pages directly, and the runs of pages that are worth one.
+const MAX_WRITERS: usize = 4;
+const MIN_RUNS_PER_WRITER: usize = 8;
 
 static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
@@ -39,7 +46,11 @@ static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 pub struct Segments {
     dir: PathBuf,
     pub(super) store_id: u64,
-    open: Mutex<LruCache<u64, Arc<File>>>,
+    /// The descriptors for reads, by their segment and whether they are direct.
+    open: Mutex<LruCache<(u64, bool), Arc<File>>>,
+    /// The descriptors whose direct writes wait for a commit.
+    writing: Mutex<BTreeMap<u64, Weak<File>>>,
+    popularity: Popularity,
     /// The lock is held until the name of a new file is durable.
     creating: Mutex<()>,
     /// The reads of objects. Overwrites and holes wait for them.
@@ -80,31 +91,36 @@ impl Segments {
     ///
     /// # Errors
     /// [`DirectoryError::DamagedStore`] if all of them are gone (R46).
-    pub fn open(dir: &Path, allocators: [Allocator; 2]) -> Result<Self, DirectoryError> {
+    pub fn open(dir: &Path, allocators: [Allocator; 2], reservations: &Reservations) -> Result<Self, DirectoryError> {
         let path = dir.join(DIRECTORY);
+        let next_reserved = reservations.next_address();
         if path.exists() {
             // A killed process may have created a name without a sync.
             sync_directory(dir).and_then(|()| sync_directory(&path)).map_err(|e| DirectoryError::from_io(dir, &e))?;
-        } else if allocators.iter().any(Allocator::is_used) {
+        } else if allocators.iter().any(Allocator::is_used) || next_reserved > FIRST_OF_LARGE_WRITES {
             return Err(DirectoryError::damaged_store(&path, &path, "is missing".to_owned()));
         }
         let segments = Self {
             dir: path,
             store_id: allocators[0].store_id,
             open: Mutex::new(LruCache::new(MAX_OPEN_FILES)),
+            writing: Mutex::default(),
+            popularity: Popularity::default(),
             creating: Mutex::default(),
             object_readers: Readers::default(),
             body_readers: Readers::default(),
             sizes: SegmentSizes::default(),
         };
         // The next write would create or extend the newest file, and so hide the cause.
-        for Allocator { next_address, .. } in allocators {
+        let of_reservations = (!reservations.was_interrupted()).then_some(next_reserved);
+        for next_address in allocators.iter().map(|allocator| allocator.next_address).chain(of_reservations) {
             if !next_address.is_multiple_of(SEGMENT_PAGES)
                 && let Some(fault) = segments.find_fault(segment_of(next_address), 0)
             {
                 tracing::error!(fault, "object data are lost on this disk: run `pando scrub start`");
             }
         }
+        segments.release_from(next_reserved);
         Ok(segments)
     }
 
@@ -116,8 +132,12 @@ impl Segments {
         [MAGIC, self.store_id.to_le_bytes(), segment.to_le_bytes()].concat()
     }
 
-    fn open_files(&self) -> MutexGuard<'_, LruCache<u64, Arc<File>>> {
-        self.open.lock()
+    /// Closes the descriptors for reads of a file that may get another inode.
+    fn forget(&self, segment: u64) {
+        let mut open = self.open.lock();
+        for is_direct in [false, true] {
+            open.pop(&(segment, is_direct));
+        }
     }
 
     /// Returns the bytes that the files take on the disk.
@@ -125,29 +145,34 @@ impl Segments {
         self.sizes.total(&self.dir, |segment| self.path(segment)).map_err(|error| EngineError::Io(error.to_string()))
     }
 
-    /// Fills `buffer` with whole pages from an address on.
+    /// Fills `buffer` with whole pages from an address on. A large read passes the page cache, unless it is frequent.
     pub(super) fn read(&self, address: u64, mut buffer: &mut [u8]) -> io::Result<()> {
-        for (segment, part) in by_segment(address..address + (buffer.len() / PAGE_BYTES) as u64) {
+        let pages = (buffer.len() / PAGE_BYTES) as u64;
+        let is_large = buffer.len() >= LARGE_BYTES && is_aligned(buffer) && address < FIRST_OF_BODIES;
+        let is_direct = is_large && !self.popularity.count(address, pages);
+        for (segment, part) in by_segment(address..address + pages) {
             let (first, rest) = buffer.split_at_mut(bytes_of(&part) as usize);
-            let read = self.open_for_reads(segment)?.read_exact_at(first, offset_of(part.start));
+            let file = self.open_for_reads(segment, is_direct)?;
+            let read = direct::transfer(&file, |file| file.read_exact_at(first, offset_of(part.start)));
             // A later write may create the file again.
-            read.inspect_err(|_| drop(self.open_files().pop(&segment)))?;
+            read.inspect_err(|_| self.forget(segment))?;
             buffer = rest;
             note_progress();
         }
         Ok(())
     }
 
-    fn open_for_reads(&self, segment: u64) -> io::Result<Arc<File>> {
-        let known = self.open_files().get(&segment).cloned();
+    fn open_for_reads(&self, segment: u64, is_direct: bool) -> io::Result<Arc<File>> {
+        let known = self.open.lock().get(&(segment, is_direct)).cloned();
         // A file that somebody has deleted or replaced would be readable until the next start, also for a scrub.
         if let Some(file) = known
             && file.metadata()?.nlink() > 0
         {
             return Ok(file);
         }
-        let file = Arc::new(File::open(self.path(segment))?);
-        self.open_files().put(segment, Arc::clone(&file));
+        let file = File::open(self.path(segment))?;
+        let file = Arc::new(if is_direct { direct::request(file) } else { file });
+        self.open.lock().put((segment, is_direct), Arc::clone(&file));
         Ok(file)
     }
 
@@ -200,7 +225,7 @@ impl Segments {
         };
         if file.metadata()?.len() == 0 {
             sync_directory(&self.dir)?;
-            self.open_files().pop(&segment);
+            self.forget(segment);
             file.write_all_at(&self.header(segment), 0)?;
         }
         Ok(file)
@@ -242,12 +267,84 @@ impl Segments {
             let write = || {
                 let file = self.open_for_writes(segment)?;
                 let runs = pages.chunk_by(|left, right| left.0 + 1 == right.0);
-                runs.flat_map(|run| run.chunks(MAX_PAGES_PER_WRITE)).try_for_each(|run| write_run(&file, run))?;
+                let mut runs = runs.flat_map(|run| run.chunks(MAX_PAGES_PER_WRITE));
+                // A dirty page of the cache may be larger than ours, and would undo or fail a direct write beside it.
+                if (FIRST_OF_LARGE_WRITES..FIRST_OF_BODIES).contains(&pages[0].0) {
+                    let file = direct::request(file);
+                    return write_runs_directly(&file, &Vec::from_iter(runs)).and_then(|()| file.sync_data());
+                }
+                runs.try_for_each(|run| write_run(&file, run))?;
                 file.sync_data()
             };
             self.end_change(segment, write())?;
         }
         Ok(())
+    }
+
+    /// Writes aligned pages past the page cache. Returns the descriptors for [`Self::sync_direct_writes`].
+    ///
+    /// # Errors
+    /// [`EngineError::Full`], [`EngineError::Io`].
+    pub(super) fn write_directly(&self, address: u64, mut pages: &[u8]) -> Result<Vec<(u64, Arc<File>)>> {
+        let mut files = Vec::new();
+        for (segment, part) in by_segment(address..address + (pages.len() / PAGE_BYTES) as u64) {
+            let (first, rest) = pages.split_at(bytes_of(&part) as usize);
+            let written = self.open_for_direct_writes(segment).and_then(|file| {
+                direct::transfer(&file, |file| file.write_all_at(first, offset_of(part.start)))?;
+                files.push((segment, file));
+                Ok(())
+            });
+            self.end_change(segment, written)?;
+            pages = rest;
+        }
+        Ok(files)
+    }
+
+    /// The writes that wait for a commit share a descriptor. Only commits sync it, so they learn of each failure.
+    fn open_for_direct_writes(&self, segment: u64) -> io::Result<Arc<File>> {
+        let mut writing = self.writing.lock();
+        if let Some(file) = writing.get(&segment).and_then(Weak::upgrade)
+            && file.metadata()?.nlink() > 0
+        {
+            return Ok(file);
+        }
+        let file = Arc::new(direct::request(self.open_for_writes(segment)?));
+        writing.retain(|_, file| file.strong_count() > 0);
+        writing.insert(segment, Arc::downgrade(&file));
+        Ok(file)
+    }
+
+    /// Makes direct writes durable.
+    ///
+    /// # Errors
+    /// [`EngineError::Io`], also on a full disk: a second sync would succeed although the pages are lost.
+    pub fn sync_direct_writes(&self, files: &[(u64, Arc<File>)]) -> Result<()> {
+        let distinct: BTreeMap<_, _> =
+            files.iter().map(|(segment, file)| (Arc::as_ptr(file), (segment, file))).collect();
+        distinct.into_values().try_for_each(|(segment, file)| {
+            let exists = |links: u64| (links > 0).ok_or_else(|| io::Error::other("somebody has deleted it"));
+            let synced = file.sync_data().and_then(|()| exists(file.metadata()?.nlink()));
+            synced.map_err(|error| EngineError::Io(format!("cannot write {}: {error}", self.path(*segment).display())))
+        })
+    }
+
+    /// Returns the disk space of the addresses of large writes from this one on. Nobody has got any of them.
+    pub(super) fn release_from(&self, address: u64) {
+        let release = || {
+            let first_unused = address.div_ceil(SEGMENT_PAGES);
+            let unused = Vec::from_iter((first_unused..).take_while(|segment| self.path(*segment).exists()));
+            // In this order, a crash leaves no gap.
+            unused.into_iter().rev().try_for_each(|segment| self.remove(segment))?;
+            let path = self.path(segment_of(address));
+            if !fs::metadata(&path).is_ok_and(|file| file.len() > offset_of(address)) {
+                return Ok(());
+            }
+            let cut = File::options().write(true).open(path).and_then(|file| file.set_len(offset_of(address)));
+            self.end_change(segment_of(address), cut)
+        };
+        if let Err(error) = release() {
+            tracing::warn!(%error, "cannot give unused space back; later writes will use it");
+        }
     }
 
     /// Turns pages into holes, durably. A file system without holes keeps them until their segment is removed.
@@ -268,7 +365,7 @@ impl Segments {
 
     /// Removes a segment without pages, durably.
     pub(super) fn remove(&self, segment: u64) -> Result<()> {
-        self.open_files().pop(&segment);
+        self.forget(segment);
         let removed = fs::remove_file(self.path(segment)).and_then(|()| sync_directory(&self.dir));
         self.end_change(segment, if_present(removed).map(drop))
     }
@@ -296,6 +393,32 @@ fn write_run(file: &File, run: &[(u64, Bytes)]) -> io::Result<()> {
         let _ = fadvise(file, start, NonZeroU64::new(offset - start), Advice::DontNeed);
     }
     Ok(())
+}
+
+/// Writes runs past the page cache, a few at a time. So a sync of the log never waits behind many of them.
+fn write_runs_directly(file: &File, runs: &[&[(u64, Bytes)]]) -> io::Result<()> {
+    let write = |runs: &[&[(u64, Bytes)]]| {
+        let mut memory = Vec::new();
+        runs.iter().try_for_each(|run| {
+            let buffer = direct::aligned(&mut memory, run.len() * PAGE_BYTES);
+            for (page, (_, content)) in buffer.chunks_mut(PAGE_BYTES).zip(*run) {
+                page[..content.len()].copy_from_slice(content);
+                page[content.len()..].fill(0);
+            }
+            direct::transfer(file, |file| file.write_all_at(buffer, offset_of(run[0].0)))
+        })
+    };
+    let mut parts = runs.chunks(runs.len().div_ceil(MAX_WRITERS).max(MIN_RUNS_PER_WRITER));
+    let own = parts.next().unwrap_or_default();
+    std::thread::scope(|scope| {
+        let start = |part| std::thread::Builder::new().spawn_scoped(scope, move || write(part)).map_err(|_| part);
+        let others = Vec::from_iter(parts.map(start));
+        others.into_iter().fold(write(own), |outcome, other| {
+            // Without a further thread, this one writes the part.
+            let panicked = |_| Err(io::Error::other("a thread has panicked"));
+            outcome.and(other.map_or_else(write, |thread| thread.join().unwrap_or_else(panicked)))
+        })
+    })
 }
 
 /// Groups addresses by their segments, and joins adjacent ranges.

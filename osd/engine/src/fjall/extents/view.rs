@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 
 use bytes::{Buf as _, Bytes};
 use pando_proto::PgId;
+use pando_rpc::buffer::Buffer;
 
 use super::keys::{self, KeyKind, last_number};
 use super::row::{Frame, Row, Slot};
@@ -73,28 +74,28 @@ impl<T: KeyValues> PagedView<'_, T> {
         sealed.map_or(Ok(Row::default()), |sealed| decode_row(pg, object, &key, &sealed))
     }
 
-    /// Fills `buffer` with the verified pages of one extent.
+    /// Fills `buffer` with the verified pages of one extent, which begins with the page `first` of its object.
     pub(super) fn read_extent(
         &self,
         pg: PgId,
         object: ObjectKey,
-        span: u32,
+        first: u32,
         extent: &[Slot],
         buffer: &mut [u8],
     ) -> Result<()> {
         if let Some(frame) = extent[0].frame() {
-            let page = span * SPAN_PAGES + u32::from(extent[0].page);
             let last_address = extent[0].address + frame.packing.packed_pages() as u64 - 1;
             return self
                 .read_frame(frame, extent, buffer)
-                .map_err(|error| self.page_error(pg, object, page, last_address, error));
+                .map_err(|error| self.page_error(pg, object, first, last_address, error));
         }
         // The segment need not have a page that is in the log. So an error counts only if a page is wrong in the end.
         let read = self.segments.read(extent[0].address, buffer);
-        for (slot, page) in extent.iter().zip(buffer.chunks_mut(PAGE_BYTES)) {
+        let mut key = KeyKind::LoggedPage.of_object(pg, object, first);
+        for ((number, slot), page) in (first..).zip(extent).zip(buffer.chunks_mut(PAGE_BYTES)) {
             let length = usize::from(slot.length);
-            let number = span * SPAN_PAGES + u32::from(slot.page);
-            if let Some(content) = self.logged_page(pg, object, number, slot) {
+            keys::set_last_number(&mut key, number);
+            if let Some(content) = self.logged_page(&key, slot) {
                 page[..length].copy_from_slice(&content);
             } else {
                 let read = if read.is_ok() { Ok(()) } else { self.segments.read(slot.address, page) };
@@ -128,9 +129,8 @@ impl<T: KeyValues> PagedView<'_, T> {
     }
 
     /// Returns the content of a page if the log has it. A logged page may have been replaced by a large write since.
-    fn logged_page(&self, pg: PgId, object: ObjectKey, page: u32, slot: &Slot) -> Option<Bytes> {
-        let key = KeyKind::LoggedPage.of_object(pg, object, page);
-        let (address, content) = decode_logged_page(&key, &self.values.0.get_pending(Space::Blocks, &key)?)?;
+    fn logged_page(&self, key: &[u8], slot: &Slot) -> Option<Bytes> {
+        let (address, content) = decode_logged_page(key, &self.values.0.get_pending(Space::Blocks, key)?)?;
         (address == slot.address && slot.matches(&content)).then_some(content)
     }
 
@@ -186,7 +186,7 @@ impl<T: KeyValues> View for PagedView<'_, T> {
         let span = page / SPAN_PAGES;
         if let Some(slot) = self.row(pg, object, span)?.get((page % SPAN_PAGES) as u8) {
             let mut content = vec![0; PAGE_BYTES];
-            self.read_extent(pg, object, span, &[slot], &mut content)?;
+            self.read_extent(pg, object, page, &[slot], &mut content)?;
             content.truncate(slot.length.into());
             return Ok(Some(content.into()));
         }
@@ -224,22 +224,31 @@ impl<T: KeyValues> View for PagedView<'_, T> {
         let Some(end) = readable_end(self, pg, object, offset, length)? else { return Ok(Bytes::new()) };
         let first = page_of(offset);
         let last = page_of(end - 1);
-        // The buffer has whole pages. Those that no row names are holes, and stay zeros.
-        let mut buffer = vec![0; (last - first + 1) as usize * PAGE_BYTES];
+        let (mut pages, mut slots) = (Vec::new(), Vec::new());
         for span in first / SPAN_PAGES..=last / SPAN_PAGES {
-            let row = self.row(pg, object, span)?;
-            let page = |slot: &Slot| span * SPAN_PAGES + u32::from(slot.page);
-            let wanted: Vec<Slot> =
-                row.slots().iter().filter(|slot| (first..=last).contains(&page(slot))).copied().collect();
-            for extent in wanted.chunk_by(Slot::is_continued_by) {
-                let at = (page(&extent[0]) - first) as usize * PAGE_BYTES;
-                self.read_extent(pg, object, span, extent, &mut buffer[at..at + extent.len() * PAGE_BYTES])?;
+            for slot in self.row(pg, object, span)?.slots() {
+                let page = span * SPAN_PAGES + u32::from(slot.page);
+                if (first..=last).contains(&page) {
+                    pages.push((page, slots.len()));
+                    slots.push(*slot);
+                }
             }
         }
+        // The buffer has whole pages. Those that no row names are holes.
+        let mut buffer = Buffer::new((last - first + 1) as usize * PAGE_BYTES);
+        let mut filled = 0;
+        for extent in pages.chunk_by(|one, next| one.0 + 1 == next.0 && slots[one.1].adjoins(&slots[next.1])) {
+            let (page, index) = extent[0];
+            let at = (page - first) as usize * PAGE_BYTES;
+            buffer[filled..at].fill(0);
+            filled = at + extent.len() * PAGE_BYTES;
+            self.read_extent(pg, object, page, &slots[index..][..extent.len()], &mut buffer[at..filled])?;
+        }
+        buffer[filled..].fill(0);
         if self.has_blocks {
             self.read_blocks(pg, object, first, &mut buffer)?;
         }
         let skipped = offset as usize % PAGE_BYTES;
-        Ok(Bytes::from(buffer).slice(skipped..skipped + (end - offset) as usize))
+        Ok(buffer.freeze().slice(skipped..skipped + (end - offset) as usize))
     }
 }

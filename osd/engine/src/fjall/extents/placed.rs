@@ -1,0 +1,143 @@
+//! Large writes that reach their segments before their commit, past the page cache (R181).
+
+use std::fs::File;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use pando_proto::PgId;
+use pando_rpc::buffer::{Buffer, is_aligned};
+
+use super::plan::SpanChange;
+use super::reservations::{Reservation, Reservations, Settlement};
+use super::row::Slot;
+use super::segments::push_range;
+use super::{PAGE_BYTES, PageChanges, SPAN_PAGES, Segments};
+use crate::compression::{PackedPages, split_into_frames};
+use crate::{ObjectKey, Prepared, Result};
+
+/// Up to 16 pages of a write, within one span.
+#[derive(Debug)]
+struct Piece {
+    first_page: u32,
+    plain: Bytes,
+    /// The pages are stored in this form, if it is smaller.
+    frame: Option<PackedPages>,
+    /// The pages, unless they are in a frame. The addresses count from the start of the piece.
+    slots: Vec<Slot>,
+}
+
+impl Piece {
+    fn stored(&self) -> &Bytes {
+        self.frame.as_ref().map_or(&self.plain, |frame| &frame.packed)
+    }
+
+    fn stored_pages(&self) -> usize {
+        self.stored().len().div_ceil(PAGE_BYTES)
+    }
+}
+
+/// The pages of one write, which are in their segments but not durable yet.
+#[derive(Debug)]
+pub struct PlacedWrite {
+    pg: PgId,
+    object: ObjectKey,
+    pieces: Vec<Piece>,
+    reservation: Reservation,
+    /// The descriptors that have written the pages, by their segments.
+    files: Vec<(u64, Arc<File>)>,
+}
+
+impl PlacedWrite {
+    /// Writes data from their first border of a page on. Parts that are among `frames` are written in that form.
+    ///
+    /// # Errors
+    /// Those of [`Reservations::reserve`], and of the disk. The commit can still write the data itself.
+    pub fn new(
+        (segments, reservations): (&Segments, &Reservations),
+        (pg, object, offset): (PgId, ObjectKey, u64),
+        data: &Bytes,
+        frames: &[PackedPages],
+        claim: &dyn Fn(u64) -> bool,
+    ) -> Result<Self> {
+        let piece = |(first_page, plain): (u32, Bytes)| {
+            let is_same = |frame: &&PackedPages| {
+                (frame.object, frame.first_page) == (object, first_page) && std::ptr::eq(&frame.plain[..], &plain[..])
+            };
+            let frame = frames.iter().find(is_same).cloned();
+            let pages = ((first_page % SPAN_PAGES) as u8..).zip(0..).zip(plain.chunks(PAGE_BYTES));
+            let slots = pages.map(|((page, address), content)| Slot::new(page, address, content));
+            Piece { first_page, slots: if frame.is_some() { Vec::new() } else { slots.collect() }, plain, frame }
+        };
+        let pieces: Vec<Piece> = split_into_frames(offset, data).map(piece).collect();
+        let pages: usize = pieces.iter().map(Piece::stored_pages).sum();
+        let reservation = reservations.reserve(segments, pages as u64, claim)?;
+        let is_ready = is_aligned(data) && offset.is_multiple_of(PAGE_BYTES as u64);
+        let stored =
+            if is_ready && pieces.iter().all(|it| it.frame.is_none()) { data.clone() } else { join(&pieces, pages) };
+        let files = segments.write_directly(reservation.addresses.start, &stored)?;
+        Ok(Self { pg, object, pieces, reservation, files })
+    }
+}
+
+/// Returns the stored pages of the pieces in an aligned buffer.
+fn join(pieces: &[Piece], pages: usize) -> Bytes {
+    let mut buffer = Buffer::aligned(pages * PAGE_BYTES);
+    let mut rest = &mut buffer[..];
+    for piece in pieces {
+        let (pages, later) = rest.split_at_mut(piece.stored_pages() * PAGE_BYTES);
+        let (content, padding) = pages.split_at_mut(piece.stored().len());
+        content.copy_from_slice(piece.stored());
+        padding.fill(0);
+        rest = later;
+    }
+    buffer.freeze()
+}
+
+impl PageChanges {
+    /// Replaces changed pages by placed ones with their content. The caller confirms the result when the commit is durable.
+    pub fn use_placed(&mut self, reservations: &Reservations, prepared: &[&Prepared]) -> Option<Settlement> {
+        let all = prepared.iter().flat_map(|prepared| &prepared.placed);
+        let writes: Vec<&PlacedWrite> = all.filter(|write| reservations.is_open(&write.reservation)).collect();
+        let settlement = reservations.settle(writes.iter().map(|write| &write.reservation))?;
+        self.unused.clone_from(&settlement.abandoned);
+        self.reservations = Some(settlement.state.clone());
+        writes.iter().for_each(|write| self.use_write(write));
+        Some(settlement)
+    }
+
+    fn use_write(&mut self, write: &PlacedWrite) {
+        self.unsynced.extend_from_slice(&write.files);
+        let mut address = write.reservation.addresses.start;
+        for piece in &write.pieces {
+            let addresses = address..address + piece.stored_pages() as u64;
+            address = addresses.end;
+            let span = self.span_mut(write.pg, write.object, piece.first_page);
+            let used = span.map_or(0, |span| span.use_piece(piece, addresses.start));
+            for (index, address) in addresses.enumerate() {
+                if used >> index & 1 == 0 {
+                    push_range(&mut self.unused, address..address + 1);
+                }
+            }
+        }
+    }
+}
+
+impl SpanChange {
+    /// Takes over the pages that no later change of the commit has hit. Returns a bit for each address that is in use.
+    fn use_piece(&mut self, piece: &Piece, address: u64) -> u32 {
+        if let Some(frame) = &piece.frame {
+            let Some(slots) = self.take_pages_of(frame) else { return 0 };
+            self.placed.extend(slots.into_iter().map(|slot| Slot { address, ..slot }));
+            return u32::MAX;
+        }
+        let mut used = 0;
+        for (slot, content) in piece.slots.iter().zip(piece.plain.chunks(PAGE_BYTES)) {
+            if self.has_content(slot.page, content) {
+                self.pages.remove(&slot.page);
+                self.placed.push(Slot { address: address + slot.address, ..*slot });
+                used |= 1 << slot.address;
+            }
+        }
+        used
+    }
+}

@@ -1,0 +1,138 @@
+//! Large writes that reach the disk before their commit (R181).
+
+use std::path::Path;
+
+use pando_osd_engine::{self as engine, Change, Engine, EngineKind, Prepared, Transaction};
+use pando_rpc::buffer::Buffer;
+use pando_test_support::disk::SmallDisk;
+use pando_test_support::wait::wait_until;
+
+use crate::corruption::files;
+use crate::extents::bytes_on_disk;
+use crate::full::random_bytes;
+use crate::store::{PG, Store, object, options, put, transaction, write};
+
+const MIB: u64 = 1 << 20;
+/// The header of a segment, and blocks of the file system for its extents.
+const OVERHEAD: u64 = 32 << 10;
+
+/// Waits until the segments of large writes take no more than these bytes.
+pub fn wait_for_space(dir: &Path, bytes: u64) {
+    let extents = dir.join("extents");
+    let of_large_writes = || {
+        let all = if extents.exists() { files(&extents) } else { Vec::new() };
+        let own = all.iter().filter(|file| file.file_name().unwrap().to_str().unwrap().starts_with("4000000"));
+        own.filter_map(|file| file.metadata().ok())
+            .map(|file| std::os::unix::fs::MetadataExt::blocks(&file) * 512)
+            .sum::<u64>()
+    };
+    wait_until(&format!("large writes take {bytes} bytes"), || of_large_writes() <= bytes + OVERHEAD);
+}
+
+/// Prepares the write of 1 MiB to an object, from an aligned buffer for the even ones.
+fn prepare(engine: &dyn Engine, index: u64) -> (Transaction, Prepared) {
+    let bytes = random_bytes(index, MIB);
+    let data = if index.is_multiple_of(2) { Buffer::copy_of(&bytes) } else { bytes.to_vec().into() };
+    let transaction = transaction(vec![Change::Write { object: object(index), offset: 0, data }]);
+    let prepared = engine.prepare(&transaction);
+    (transaction, prepared)
+}
+
+fn commit(engine: &dyn Engine, (transaction, prepared): &(Transaction, Prepared)) {
+    engine.commit_prepared(std::slice::from_ref(transaction), &[prepared]).unwrap();
+}
+
+fn check(engine: &dyn Engine, indexes: &[u64]) {
+    assert!(engine.list_objects(PG, None, 100).unwrap().iter().map(|(key, _)| key.index).eq(indexes.iter().copied()));
+    for &index in indexes {
+        assert!(engine.read(PG, object(index), 0, u64::MAX).unwrap() == random_bytes(index, MIB), "{index}");
+    }
+}
+
+/// Lets the freed pages leave the log, and waits for their holes.
+fn check_space(store: &mut Store, bytes: u64) {
+    store.commit(vec![put(b"any", b"commit")]);
+    store.reopen();
+    wait_for_space(store.path(), bytes);
+}
+
+#[test]
+fn r181_the_commit_of_a_prepared_write_writes_no_data() {
+    let store = Store::new(EngineKind::Fjall);
+    let engine = &**store.engine();
+    let write = prepare(engine, 0);
+    let before = bytes_on_disk(&store.path().join("extents"));
+    check(engine, &[]);
+    commit(engine, &write);
+    assert!(before >= MIB && bytes_on_disk(&store.path().join("extents")) < before + OVERHEAD);
+    check(engine, &[0]);
+}
+
+#[test]
+fn r181_a_crash_frees_the_pages_that_no_commit_has_named() {
+    let mut store = Store::new(EngineKind::Fjall);
+    let writes = [0, 1, 2].map(|index| prepare(&**store.engine(), index));
+    commit(&**store.engine(), &writes[1]);
+    let _later = prepare(&**store.engine(), 3);
+    // The second crash comes before anything was freed.
+    store.crash();
+    store.crash();
+    check_space(&mut store, MIB);
+    check(&**store.engine(), &[1]);
+}
+
+#[test]
+fn r181_pages_of_an_earlier_opening_are_not_used() {
+    let mut store = Store::new(EngineKind::Fjall);
+    let early = prepare(&**store.engine(), 0);
+    store.reopen();
+    // This write gets the same addresses.
+    let later = prepare(&**store.engine(), 1);
+    for write in [&early, &later, &later] {
+        commit(&**store.engine(), write);
+    }
+    store.crash();
+    check(&**store.engine(), &[0, 1]);
+}
+
+#[test]
+fn i9_dropped_replaced_and_unneeded_pages_return_without_a_restart() {
+    let mut store = Store::new(EngineKind::Fjall);
+    store.options.idle_flush_delay = std::time::Duration::from_millis(10);
+    store.reopen();
+    let engine = &**store.engine();
+    let [dropped, (mut replaced, prepared), kept] = [0, 1, 2].map(|index| prepare(engine, index));
+    drop(dropped);
+    replaced.changes.extend([write(object(1), 5000, b"later"), Change::Forget { object: object(1) }]);
+    commit(engine, &(replaced, prepared));
+    commit(engine, &kept);
+    wait_for_space(store.path(), MIB);
+    check(engine, &[2]);
+}
+
+#[test]
+fn i1_committed_pages_survive_a_power_cut_and_the_others_are_freed() {
+    let Some(disk) = SmallDisk::mount_kind("ext4", 64) else { return };
+    let (engine, _directory) = engine::open(EngineKind::Fjall, disk.path(), &options()).unwrap();
+    // The first commits let the log grow, which syncs the journal of the file system.
+    commit(&*engine, &prepare(&*engine, 0));
+    let writes = [1, 2, 3].map(|index| prepare(&*engine, index));
+    commit(&*engine, &writes[1]);
+    let after = disk.after_power_cut();
+    let open = || engine::open(EngineKind::Fjall, after.path(), &options()).unwrap();
+    open().0.commit(&[transaction(vec![put(b"any", b"commit")])]).unwrap();
+    let (engine, _directory) = open();
+    check(&*engine, &[0, 2]);
+    wait_for_space(after.path(), 2 * MIB);
+}
+
+#[test]
+fn i9_near_the_end_of_a_disk_only_commits_take_space() {
+    let Some(disk) = SmallDisk::mount(64) else { return };
+    let (engine, _directory) = engine::open(EngineKind::Fjall, disk.path(), &options()).unwrap();
+    let waiting = Vec::from_iter((0..80).map(|index| prepare(&*engine, index)));
+    let usage = engine.usage().unwrap();
+    assert!(usage.used_bytes > 16 * MIB && usage.free_bytes() >= 2 * usage.reserve_bytes(), "{usage:?}");
+    commit(&*engine, &waiting[0]);
+    check(&*engine, &[0]);
+}
