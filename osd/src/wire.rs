@@ -9,7 +9,7 @@ use pando_osd_core::{
 };
 use pando_proto::osd::Fullness;
 use pando_proto::osd::{self as proto, content_range, replica_message, stored_change};
-use pando_proto::{Error, Ino, OsdId, PgId, PoolId, Reason, Result};
+use pando_proto::{Error, Ino, OsdId, PgId, PoolId, Reason, Result, checksum};
 
 pub fn to_proto(pg: PgId, from: OsdId, to: OsdId, message: Message) -> proto::ReplicaMessage {
     use replica_message::Body as Out;
@@ -300,8 +300,8 @@ fn change_to_proto(change: &Change) -> proto::StoredChange {
         Change::Put { key, value } => Out::Put(proto::Record { key, value }),
         Change::Delete { key } => Out::Delete(key),
         Change::DeleteRange { start, end } => Out::DeleteRange(proto::KeyRange { start, end }),
-        Change::Write { object, offset, data } => {
-            Out::Write(proto::ObjectExtent { object: name_to_proto(object), offset, data })
+        Change::Write { object, offset, data, checksums } => {
+            Out::Write(proto::ObjectExtent { object: name_to_proto(object), offset, data, checksums })
         }
         Change::Zero { object, offset, length } => {
             Out::Zero(proto::ObjectSpan { object: name_to_proto(object), offset, length })
@@ -321,8 +321,10 @@ fn change_from_proto(change: proto::StoredChange) -> Result<Change> {
         In::Put(proto::Record { key, value }) => Change::Put { key: replicated(key)?, value },
         In::Delete(key) => Change::Delete { key: replicated(key)? },
         In::DeleteRange(proto::KeyRange { start, end }) => Change::DeleteRange { start: replicated(start)?, end },
-        In::Write(write) => {
-            Change::Write { object: name_from_proto(write.object)?, offset: write.offset, data: write.data }
+        In::Write(proto::ObjectExtent { object, offset, data, checksums }) => {
+            checksum::matches_pages(offset, &data, &checksums)
+                .ok_or_else(|| Error::new(Reason::Corrupt, checksum::DAMAGE))?;
+            Change::Write { object: name_from_proto(object)?, offset, data, checksums }
         }
         In::Zero(zero) => {
             Change::Zero { object: name_from_proto(zero.object)?, offset: zero.offset, length: zero.length }

@@ -1,10 +1,11 @@
-//! CRC32C, and the checksum that leads each message of a call or stream (R180).
+//! CRC32C, the checksums of the pages of objects, and the checksum that leads each message (R180).
 //!
-//! The checksum is a field that no schema has, so any peer of gRPC skips it. It covers all later bytes of the message:
+//! The last one is a field that no schema has, so any peer of gRPC skips it. It covers all later bytes of the message:
 //! the content of a file, and the fields that say where that belongs. A message without the field is accepted.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use tonic::Status;
 
@@ -12,6 +13,10 @@ use tonic::Status;
 const KEY: [u8; 2] = [0xfd, 0x7f];
 /// Bytes of the field, with its key.
 pub const FIELD_BYTES: usize = KEY.len() + size_of::<u32>();
+/// The text for a wrong checksum.
+pub const DAMAGE: &str = "bytes have changed on their way: check the network and the memory of both machines";
+/// Bytes of a page of an object.
+pub const PAGE_BYTES: usize = 4096;
 
 static DAMAGED_MESSAGES: AtomicU64 = AtomicU64::new(0);
 
@@ -25,6 +30,40 @@ pub fn crc32c_append(before: u32, bytes: &[u8]) -> u32 {
     let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!before));
     digest.update(bytes);
     digest.finalize() as u32
+}
+
+/// Cuts bytes at this offset of an object at the borders of its pages.
+pub fn pages(offset: u64, data: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let (first, rest) = data.split_at(data.len().min(offset.wrapping_neg() as usize % PAGE_BYTES));
+    first.chunks(PAGE_BYTES).chain(rest.chunks(PAGE_BYTES))
+}
+
+/// Returns the CRC32C of each of these [`pages`], in little-endian order.
+pub fn of_pages(offset: u64, data: &[u8]) -> Bytes {
+    let mut checksums = Vec::with_capacity((data.len() / PAGE_BYTES + 2) * size_of::<u32>());
+    pages(offset, data).for_each(|page| checksums.extend_from_slice(&crc32c(page).to_le_bytes()));
+    checksums.into()
+}
+
+/// Returns the values in a result of [`of_pages`].
+pub fn values(checksums: &[u8]) -> impl Iterator<Item = u32> {
+    checksums.as_chunks().0.iter().copied().map(u32::from_le_bytes)
+}
+
+/// Returns true if bytes have these checksums of their pages, or if they have none. A mismatch is counted.
+pub fn matches_pages(offset: u64, data: &[u8], checksums: &[u8]) -> bool {
+    let is_intact = checksums.is_empty() || pages(offset, data).map(crc32c).eq(values(checksums));
+    if !is_intact {
+        count_damage();
+    }
+    is_intact
+}
+
+fn count_damage() {
+    let count = DAMAGED_MESSAGES.fetch_add(1, Ordering::Relaxed) + 1;
+    if count.is_power_of_two() {
+        tracing::warn!(count, "{DAMAGE}");
+    }
 }
 
 /// Returns the field that leads a message with this CRC32C.
@@ -71,12 +110,8 @@ impl MessageCheck {
         if !is_damaged {
             return Ok(());
         }
-        let count = DAMAGED_MESSAGES.fetch_add(1, Ordering::Relaxed) + 1;
-        let text = "a message has changed on its way: check the network and the memory of both machines";
-        if count.is_power_of_two() {
-            tracing::warn!(count, "{text}");
-        }
-        Err(Status::unavailable(text))
+        count_damage();
+        Err(Status::unavailable(DAMAGE))
     }
 }
 
@@ -101,8 +136,18 @@ mod tests {
     }
 
     #[test]
+    fn r180_the_checksums_of_pages_follow_the_borders_in_the_object() {
+        let data = Vec::from_iter((0..2 * PAGE_BYTES).map(|at| (at % 251) as u8));
+        let lengths = |offset| Vec::from_iter(pages(offset, &data).map(<[u8]>::len));
+        assert_eq!([lengths(8192), lengths(4000)], [vec![4096, 4096], vec![96, 4096, 4000]]);
+        let checksums = of_pages(4000, &data);
+        assert!(matches_pages(4000, &data, &checksums) && matches_pages(4000, &data, &[]));
+        assert!(!matches_pages(4001, &data, &checksums) && !matches_pages(4000, &data, &checksums[..8]));
+    }
+
+    #[test]
     fn r180_each_flipped_bit_is_noticed_and_a_peer_without_checksums_is_understood() {
-        let response = ReadResponse { data: vec![7; 40].into(), object_size: 9 };
+        let response = ReadResponse { data: vec![7; 40].into(), object_size: 9, ..ReadResponse::default() };
         let plain = response.encode_to_vec();
         let checked = [&field(crc32c(&plain))[..], &plain].concat();
         assert_eq!(ReadResponse::decode(&checked[..]), Ok(response));

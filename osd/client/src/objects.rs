@@ -15,7 +15,7 @@ use pando_proto::osd::{
     ListRequest, Mutation, ObjectId, ObjectToken, ReadRequest, StatRequest, StatResponse, ThinRequest, TrimKind,
     TrimRequest, WriteRequest,
 };
-use pando_proto::{ClientId, Epoch, Error, Ino, PgId, PoolId, Reason, Result};
+use pando_proto::{ClientId, Epoch, Error, Ino, PgId, PoolId, Reason, Result, checksum};
 use pando_rpc::{Keepalive, Net, Shutdown};
 use rustc_hash::FxHashSet;
 use tonic::{Response, Status};
@@ -114,13 +114,15 @@ impl ObjectClient {
     /// the file was truncated, spilled or purged meanwhile; [`Reason::StaleSession`], [`Reason::NoSpace`],
     /// [`Reason::TooLarge`].
     pub async fn write(&self, object: ObjectId, generation: u64, offset: u64, data: Bytes) -> Result<u64> {
-        check_size(data.len())?;
+        let checksums = checksum::of_pages(offset, &data);
+        check_size(data.len() + checksums.len())?;
         let reply = self.mutate(object, generation, |link, mutation| {
             let request = WriteRequest {
                 object: Some(object),
                 mutation: Some(mutation),
                 offset,
                 data: data.clone(),
+                checksums: checksums.clone(),
                 losses_before: self.losses_before,
             };
             link.write(request)
@@ -199,7 +201,11 @@ impl ObjectClient {
                 session: self.shared.session.0,
                 losses_before: self.losses_before,
             };
-            link.read(request)
+            async move {
+                let response = link.read(request).await?;
+                let is_intact = checksum::matches_pages(offset, &response.data, &response.checksums);
+                is_intact.then_some(response).ok_or_else(|| Status::unavailable(checksum::DAMAGE))
+            }
         });
         let data = reply.await?.data;
         if data.len() as u64 > length {

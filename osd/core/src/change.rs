@@ -101,6 +101,8 @@ pub enum Change {
         offset: u64,
         /// The bytes.
         data: Bytes,
+        /// The writer's [checksums of their pages](pando_proto::checksum::of_pages), or nothing (R180).
+        checksums: Bytes,
     },
     /// Zeroes a range within the object's size. Stored blocks that lie completely in the range are freed.
     Zero {
@@ -139,13 +141,18 @@ pub enum Change {
 }
 
 impl Change {
+    /// Returns a write without checksums.
+    pub fn write(object: ObjectKey, offset: u64, data: Bytes) -> Self {
+        Self::Write { object, offset, data, checksums: Bytes::new() }
+    }
+
     /// Returns the keys and data of the change.
     pub(crate) fn buffers(&self) -> impl Iterator<Item = &Bytes> {
         let (first, second) = match self {
             Self::Put { key, value } => (Some(key), Some(value)),
             Self::Delete { key } => (Some(key), None),
             Self::DeleteRange { start, end } => (Some(start), Some(end)),
-            Self::Write { data, .. } => (Some(data), None),
+            Self::Write { data, checksums, .. } => (Some(data), Some(checksums)),
             Self::Zero { .. } | Self::Truncate { .. } | Self::SetHeader { .. } | Self::Forget { .. } => (None, None),
         };
         first.into_iter().chain(second)

@@ -90,7 +90,9 @@ fn detached(entry: Entry) -> Entry {
         Change::Put { key, value } => Change::Put { key: own(key), value: own(value) },
         Change::Delete { key } => Change::Delete { key: own(key) },
         Change::DeleteRange { start, end } => Change::DeleteRange { start: own(start), end: own(end) },
-        Change::Write { object, offset, data } => Change::Write { object: *object, offset: *offset, data: own(data) },
+        Change::Write { object, offset, data, checksums } => {
+            Change::Write { object: *object, offset: *offset, data: own(data), checksums: own(checksums) }
+        }
         other => other.clone(),
     });
     Entry { changes: Arc::new(changes.collect()), ..entry }

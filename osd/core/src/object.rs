@@ -55,7 +55,7 @@ pub(crate) fn plan(mutation: Mutation, header: Option<ObjectHeader>, next_client
     let Mutation { object, generation, .. } = mutation;
     let alive = header.filter(|header| !header.deleted);
     Ok(match mutation.kind {
-        MutationKind::Write { offset, data } => {
+        MutationKind::Write { offset, data, checksums } => {
             let mut changes = Vec::with_capacity(4);
             let mut after = alive.unwrap_or_default();
             if alive.is_none() && (header.is_some() || generation > 0) {
@@ -66,7 +66,7 @@ pub(crate) fn plan(mutation: Mutation, header: Option<ObjectHeader>, next_client
                 changes.push(Change::SetHeader { object, generation, deleted: false, sessions_before: 0 });
             }
             after.size = after.size.max(offset.saturating_add(data.len() as u64));
-            changes.push(Change::Write { object, offset, data });
+            changes.push(Change::Write { object, offset, data, checksums });
             Plan { changes, header: Some(after), reply: Reply::Written { size: after.size } }
         }
         MutationKind::Zero { offset, length } => {

@@ -105,7 +105,7 @@ impl Mutation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum MutationKind {
-    Write { offset: u64, data: Bytes },
+    Write { offset: u64, data: Bytes, checksums: Bytes },
     Zero { offset: u64, length: u64 },
     Truncate { size: u64 },
     Delete,

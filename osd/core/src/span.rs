@@ -45,7 +45,7 @@ impl Span {
         match change {
             Change::Put { key, .. } | Change::Delete { key } => Self::Record(key.clone()),
             Change::DeleteRange { start, end } => Self::Records { start: start.clone(), end: end.clone() },
-            Change::Write { object, offset, data } => bytes(object, *offset, data.len() as u64),
+            Change::Write { object, offset, data, .. } => bytes(object, *offset, data.len() as u64),
             Change::Zero { object, offset, length } => bytes(object, *offset, *length),
             Change::Truncate { object, size } => bytes(object, *size, u64::MAX),
             Change::SetHeader { object, deleted: false, .. } => bytes(object, 0, 0),
@@ -199,7 +199,7 @@ impl Patch {
             let end = data.len().min(start + run.len() * HOLE_BYTES);
             let offset = offset + start as u64;
             if !run[0] {
-                self.changes.push(Change::Write { object, offset, data: data.slice(start..end) });
+                self.changes.push(Change::write(object, offset, data.slice(start..end)));
             } else if !is_new {
                 self.changes.push(Change::Zero { object, offset, length: (end - start) as u64 });
             }

@@ -109,7 +109,7 @@ impl Transaction {
     fn packable_writes(&self) -> impl Iterator<Item = (ObjectKey, u64, &Bytes)> {
         let is_large = self.bytes() >= FRAME_BYTES;
         self.changes.iter().filter_map(move |change| match change {
-            Change::Write { object, offset, data } if is_large || *offset == 0 && data.len() >= MIN_WRITE_BYTES => {
+            Change::write(object, offset, data) if is_large || *offset == 0 && data.len() >= MIN_WRITE_BYTES => {
                 Some((*object, *offset, data))
             }
             _ => None,
@@ -188,8 +188,7 @@ mod tests {
     fn r144_after_frames_without_gain_only_some_are_tried() {
         let data = [noise(1, 5 * FRAME_BYTES), vec![1; 5 * FRAME_BYTES]].concat().into();
         let object = ObjectKey { ino: pando_proto::Ino(1), index: 0 };
-        let transaction =
-            Transaction { pg: crate::SAVED_MAP_PG, changes: vec![Change::Write { object, offset: 0, data }] };
+        let transaction = Transaction { pg: crate::SAVED_MAP_PG, changes: vec![Change::write(object, 0, data)] };
         assert!(transaction.pack().iter().map(|frame| frame.first_page / 16).eq([8, 9]));
     }
 }

@@ -174,11 +174,9 @@ impl Engine for FjallEngine {
         let has_room =
             |bytes: u64| self.usage().is_ok_and(|it| it.bytes_until_reserve() >= 2 * bytes + it.reserve_bytes());
         let claim = |bytes: u64| has_room(bytes) && tree.claim_space(bytes).is_ok();
-        let place = |(object, offset, data)| {
-            PlacedWrite::new((segments, reservations), (transaction.pg, object, offset), data, &frames, &claim)
-        };
+        let place = |write| PlacedWrite::new((segments, reservations), transaction.pg, write, &frames, &claim);
         // After an error, the commit writes the data itself, and meets the error again if it lasts.
-        let placed = transaction.large_writes().flat_map(place).collect();
+        let placed = transaction.writes().filter(|write| write.is_large()).flat_map(place).collect();
         Prepared { frames, placed }
     }
 
@@ -197,7 +195,7 @@ impl Engine for FjallEngine {
         let view = self.paged(&values);
         let mut staged = stage(&view, transactions)?;
         let mut pages = PageChanges::new(&view, std::mem::take(&mut staged.blocks))?;
-        let settlement = pages.use_placed(&self.buffered.reservations, prepared);
+        let settlement = pages.use_placed(&self.buffered.reservations, prepared)?;
         pages.use_frames(prepared.iter().flat_map(|prepared| &prepared.frames));
         let spare_bytes = std::cell::LazyCell::new(|| self.buffered.tree.spare_bytes());
         pages.trim_frames(&view, |bytes| bytes + DISSOLVING_MARGIN_BYTES <= *spare_bytes);

@@ -232,6 +232,12 @@ pub trait Engine: Send + Sync + 'static {
         read_view(self, ReadScope::Data { pg, object, offset, length }, |view| view.read(pg, object, offset, length))
     }
 
+    /// Reads as [`read`](Self::read) does, and adds the [checksums of the pages](pando_proto::checksum::of_pages).
+    fn read_with_checksums(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<(Bytes, Bytes)> {
+        let scope = ReadScope::Data { pg, object, offset, length };
+        read_view(self, scope, |view| view.read_with_checksums(pg, object, offset, length))
+    }
+
     /// Returns the number of bytes that are stored for an object.
     fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64> {
         read_view(self, ReadScope::BlockLengths { pg, object }, |view| view::stored_bytes(view, pg, object))

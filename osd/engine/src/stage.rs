@@ -140,7 +140,7 @@ impl<V: View> Stager<'_, V> {
                 Ok(())
             }
             Change::DeleteRange { start, end } => self.delete_range(pg, start, end),
-            Change::Write { object, offset, data } => self.write(pg, *object, *offset, data),
+            Change::Write { object, offset, data, .. } => self.write(pg, *object, *offset, data),
             Change::Zero { object, offset, length } => self.zero(pg, *object, *offset, *length),
             Change::Truncate { object, size } => self.truncate(pg, *object, *size),
             Change::SetHeader { object, generation, deleted, sessions_before } => {

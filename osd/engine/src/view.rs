@@ -145,6 +145,12 @@ pub trait View {
     fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes> {
         read_blocks(self, pg, object, offset, length)
     }
+
+    /// Also returns the checksums of the pages. A view that stores those of the writer replaces this method (R180).
+    fn read_with_checksums(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<(Bytes, Bytes)> {
+        let data = self.read(pg, object, offset, length)?;
+        Ok((data.clone(), pando_proto::checksum::of_pages(offset, &data)))
+    }
 }
 
 /// Ordered keys and sealed values: the part of a [`View`] that an engine on a key-value store has to implement.

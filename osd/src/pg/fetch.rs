@@ -101,23 +101,23 @@ impl Fetch {
                     check_read_generation(header, *generation).map(|()| header)
                 };
                 let object_size = checked_header()?.filter(|header| !header.deleted).map_or(0, |header| header.size);
-                let data = if *offset < object_size {
-                    engine.read(pg, *object, *offset, *length).map_err(engine_error)?
+                let (data, checksums) = if *offset < object_size {
+                    engine.read_with_checksums(pg, *object, *offset, *length).map_err(engine_error)?
                 } else {
-                    Bytes::new()
+                    Default::default()
                 };
                 if (data.len() as u64) < object_size.saturating_sub(*offset).min(*length) {
                     // A truncate has come between the header and the data. The client would take the rest for a hole.
                     checked_header()?;
                 }
-                Ok(Answer::Read(ReadResponse { data, object_size }))
+                Ok(Answer::Read(ReadResponse { data, object_size, checksums }))
             }
             Self::ReadKept { object, vintage, offset, length, .. } => {
                 let Some((key, header)) = find_kept(engine, pg, *object, *vintage).map_err(engine_error)? else {
                     return Ok(Answer::Read(ReadResponse::default()));
                 };
-                let data = engine.read(pg, key, *offset, *length).map_err(engine_error)?;
-                Ok(Answer::Read(ReadResponse { data, object_size: header.size }))
+                let (data, checksums) = engine.read_with_checksums(pg, key, *offset, *length).map_err(engine_error)?;
+                Ok(Answer::Read(ReadResponse { data, object_size: header.size, checksums }))
             }
             Self::Headers { first } => {
                 let mut page = engine.list_objects(pg, first.previous(), HEADERS_PAGE).map_err(engine_error)?;

@@ -176,7 +176,7 @@ async fn i10_a_copy_with_a_damaged_state_record_is_replaced() {
 async fn r65_a_scrub_replaces_wrong_content_with_right_checksums_on_any_copy() {
     let (cluster, engines, pg, _objects) = three_with_an_object().await;
     let lost = Change::Forget { object: key(0) };
-    let outdated = Change::Write { object: key(0), offset: 7, data: bytes("old") };
+    let outdated = Change::write(key(0), 7, bytes("old"));
     for (member, change) in [(1, outdated.clone()), (0, lost), (0, outdated)] {
         let map = cluster.placed(3).await;
         let engine = &engines[engine_number(&map, map.pgs[&pg].members[member])];

@@ -45,7 +45,7 @@ impl Engine for Overtaken {
 #[test]
 fn r22_a_read_that_a_truncate_overtakes_is_refused() {
     let engine = Overtaken(MemoryEngine::new(1 << 20));
-    let changes = vec![Change::Write { object: OBJECT, offset: 0, data: "bytes".into() }];
+    let changes = vec![Change::write(OBJECT, 0, "bytes".into())];
     engine.commit(&[Transaction { pg: PG, changes }]).unwrap();
     let read = Fetch::Read { object: OBJECT, offset: 0, length: 5, generation: 0, token: None };
     let refusal = read.evaluate(&engine, PG, 0, &AtomicUsize::new(0)).err();

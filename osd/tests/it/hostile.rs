@@ -60,7 +60,7 @@ async fn invalid_requests_get_typed_errors() {
     let mut service = ObjectServiceClient::new(channel.clone()).max_encoding_message_size(MAX_MESSAGE_BYTES * 2);
     let object = Some(ObjectId { pool: 2, ino: 9, index: 0, vintage: None });
     let mutation = Some(Mutation { session: cluster.client.0, sequence: 1, low_water: 1, ..Mutation::default() });
-    let good = WriteRequest { object, mutation, offset: 0, data: bytes("x"), losses_before: 0 };
+    let good = WriteRequest { object, mutation, offset: 0, data: bytes("x"), ..WriteRequest::default() };
     for (request, expected) in [
         (WriteRequest { object: None, ..good.clone() }, Reason::InvalidRequest),
         (
@@ -75,6 +75,7 @@ async fn invalid_requests_get_typed_errors() {
             WriteRequest { object: Some(ObjectId { pool: 2, ino: 0, index: 0, vintage: None }), ..good.clone() },
             Reason::InvalidRequest,
         ),
+        (WriteRequest { checksums: pando_proto::checksum::of_pages(0, b"y"), ..good.clone() }, Reason::Corrupt),
         (WriteRequest { mutation: None, ..good.clone() }, Reason::InvalidRequest),
         (WriteRequest { offset: u64::MAX, ..good.clone() }, Reason::TooLarge),
         (WriteRequest { offset: 8 << 20, ..good.clone() }, Reason::TooLarge),
@@ -116,7 +117,7 @@ async fn calls_that_name_another_cluster_or_none_are_refused() {
         let mutation = Mutation { session: cluster.client.0, sequence: 9, low_water: 9, ..Mutation::default() };
         let (id, mutation) = (Some(object), Some(mutation));
         let mut objects = ObjectServiceClient::new(channel.clone());
-        let write = WriteRequest { object: id, mutation, offset: 0, data: bytes("evil"), losses_before: 0 };
+        let write = WriteRequest { object: id, mutation, offset: 0, data: bytes("evil"), ..WriteRequest::default() };
         assert_eq!(reason(objects.write(write).await), Reason::WrongCluster);
         let trim = TrimRequest { object: id, mutation, kind: 3, offset: 0, length: 0 };
         assert_eq!(reason(objects.trim(trim).await), Reason::WrongCluster);

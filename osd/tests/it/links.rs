@@ -129,7 +129,12 @@ fn r134_a_frame_for_data_shares_its_large_writes_and_is_an_ordinary_message() {
     use pando_proto::osd::{ObjectExtent, ReplicaEntry, StoredChange, replica_message, stored_change};
     let large = bytes::Bytes::from(vec![7; 100_000]);
     let write = |data| StoredChange {
-        change: Some(stored_change::Change::Write(ObjectExtent { object: Some(Default::default()), offset: 5, data })),
+        change: Some(stored_change::Change::Write(ObjectExtent {
+            object: Some(Default::default()),
+            offset: 5,
+            data,
+            checksums: "sums".into(),
+        })),
     };
     let changes = vec![write("small".into()), write(large.clone()), write("after".into())];
     let entry = ReplicaEntry { changes, decided: Some(Default::default()), ..ReplicaEntry::default() };

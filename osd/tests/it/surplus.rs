@@ -92,9 +92,7 @@ async fn r85_a_returning_copy_deletes_its_surplus_in_steps_without_reading_it() 
             METADATA_POOL => {
                 (0..RECORDS).map(|number| Change::Put { key: record(number), value: bytes("v") }).collect()
             }
-            _ => {
-                (0..OBJECTS).map(|index| Change::Write { object: object(index), offset: 0, data: bytes("v") }).collect()
-            }
+            _ => (0..OBJECTS).map(|index| Change::write(object(index), 0, bytes("v"))).collect(),
         };
         let stored = Stored::decode(absent.get(pg, &keys::POSITION).unwrap()).unwrap();
         changes.push(Stored { incomplete: true, ..stored }.to_change());

@@ -20,7 +20,7 @@ fn r134_the_large_field_arrives_without_a_copy() {
     let data = Bytes::from(vec![7; 30_000]);
     let received = receive(message(&data).0, Some(Code::Ok)).unwrap();
     assert_eq!(received.data.as_ptr(), data.as_ptr());
-    assert_eq!(received, ReadResponse { data, object_size: 9 });
+    assert_eq!(received, ReadResponse { data, object_size: 9, ..ReadResponse::default() });
 }
 
 #[test]

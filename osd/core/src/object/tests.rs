@@ -19,14 +19,17 @@ fn mutation(generation: u64, kind: MutationKind) -> Mutation {
 }
 
 fn write(generation: u64, offset: u64) -> Mutation {
-    mutation(generation, MutationKind::Write { offset, data: Bytes::from_static(b"four") })
+    mutation(
+        generation,
+        MutationKind::Write { offset, data: Bytes::from_static(b"four"), checksums: Default::default() },
+    )
 }
 
 #[test]
 fn a_write_makes_and_grows_an_object() {
     let planned = plan(write(1, 6), None, 5).unwrap();
     let mark = Change::SetHeader { object: OBJECT, generation: 1, deleted: false, sessions_before: 0 };
-    let bytes = Change::Write { object: OBJECT, offset: 6, data: Bytes::from_static(b"four") };
+    let bytes = Change::write(OBJECT, 6, Bytes::from_static(b"four"));
     assert_eq!(planned.changes, [mark, bytes.clone()]);
     assert_eq!(planned.header, Some(ObjectHeader { size: 10, generation: 1, ..Default::default() }));
     assert_eq!(planned.reply, Reply::Written { size: 10 });

@@ -373,7 +373,7 @@ pub fn install_changes(part: Part, present: &[ObjectKey]) -> Vec<Change> {
     changes.extend(part.records.into_iter().map(|(key, value)| Change::Put { key, value }));
     changes.extend(present.iter().map(|object| Change::Forget { object: *object }));
     for ObjectCopy { object, header, pieces } in part.objects {
-        changes.extend(pieces.into_iter().map(|(offset, data)| Change::Write { object, offset, data }));
+        changes.extend(pieces.into_iter().map(|(offset, data)| Change::write(object, offset, data)));
         if !header.deleted {
             changes.push(Change::Truncate { object, size: header.size });
         }

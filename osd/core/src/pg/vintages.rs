@@ -66,7 +66,7 @@ fn copy(object: ObjectKey, generation: u64, data: &Bytes) -> Vec<Change> {
     for run in is_hole.chunk_by(PartialEq::eq) {
         let end = data.len().min(start + run.len() * HOLE_BYTES);
         if !run[0] {
-            changes.push(Change::Write { object, offset: start as u64, data: data.slice(start..end) });
+            changes.push(Change::write(object, start as u64, data.slice(start..end)));
         } else if end == data.len() {
             changes.push(Change::Truncate { object, size: end as u64 });
         }

@@ -31,7 +31,7 @@ impl Disk {
             Change::DeleteRange { start, end } => {
                 self.records.retain(|key, _| key < start || (!end.is_empty() && key >= end));
             }
-            Change::Write { object, offset, data } => {
+            Change::Write { object, offset, data, .. } => {
                 let (header, bytes) = self.objects.entry(*object).or_default();
                 let end = *offset as usize + data.len();
                 bytes.resize(bytes.len().max(end), 0);

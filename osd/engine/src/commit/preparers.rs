@@ -44,7 +44,7 @@ impl Preparers {
     /// Begins to prepare a transaction. Returns `None` if there is nothing to do.
     pub fn begin(&self, group: &Arc<GroupState>, transaction: &Transaction) -> Option<Arc<Preparation>> {
         let is_packed = self.compression.is_on() && transaction.is_packable();
-        if !is_packed && transaction.large_writes().next().is_none() {
+        if !is_packed && !transaction.writes().any(|write| write.is_large()) {
             return None;
         }
         let preparation = Arc::<Preparation>::default();

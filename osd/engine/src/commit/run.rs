@@ -282,9 +282,13 @@ fn commit_transactions(
     if let Some(error) = group.lock().poisoned.clone() {
         return Err(CommitError::Poisoned(error));
     }
-    let prepared: Vec<_> = preparations.iter().flatten().filter_map(|it| it.result.get()).collect();
+    let prepared = || preparations.iter().map(|preparation| preparation.as_ref()?.result.get());
+    let commit = || {
+        transactions.iter().zip(prepared()).try_for_each(|(transaction, prepared)| transaction.verify(prepared))?;
+        engine.commit_prepared(transactions, &Vec::from_iter(prepared().flatten()))
+    };
     // A panic of the engine is a failed commit, so that the waiting callers get an error.
-    let result = catch_unwind(AssertUnwindSafe(|| engine.commit_prepared(transactions, &prepared)))
+    let result = catch_unwind(AssertUnwindSafe(commit))
         .unwrap_or_else(|_| Err(EngineError::Io("the storage engine panicked".to_owned())));
     match result {
         Ok(()) => {

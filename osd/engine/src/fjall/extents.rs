@@ -42,7 +42,7 @@ pub(super) use segments::Segments;
 pub(super) use view::{PagedView, has_blocks, write_logged_pages};
 
 /// Bytes of a page: the unit of checksums, overwrites and holes.
-pub const PAGE_BYTES: usize = 4096;
+pub const PAGE_BYTES: usize = pando_proto::checksum::PAGE_BYTES;
 // R144: if a hole ends within a compressed page, the rest of that page needs a new one.
 const _: () = assert!(pando_osd_core::HOLE_ALIGNMENT_BYTES.is_multiple_of(PAGE_BYTES as u64));
 /// Pages of a span.

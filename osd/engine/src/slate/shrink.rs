@@ -172,7 +172,7 @@ mod tests {
         let data = Bytes::from(vec![7; OBJECT_BYTES]);
         let first = open(&store, Duration::from_secs(3600)).await;
         for index in 0..8 {
-            commit(&first, Change::Write { object: object(index), offset: 0, data: data.clone() }).await;
+            commit(&first, Change::write(object(index), 0, data.clone())).await;
         }
         flush_table(&first.db).await.unwrap();
         for index in 1..8 {

@@ -33,7 +33,7 @@ pub fn wait_for_space(dir: &Path, bytes: u64) {
 fn prepare(engine: &dyn Engine, index: u64) -> (Transaction, Prepared) {
     let bytes = random_bytes(index, MIB);
     let data = if index.is_multiple_of(2) { Buffer::copy_of(&bytes) } else { bytes.to_vec().into() };
-    let transaction = transaction(vec![Change::Write { object: object(index), offset: 0, data }]);
+    let transaction = transaction(vec![Change::write(object(index), 0, data)]);
     let prepared = engine.prepare(&transaction);
     (transaction, prepared)
 }
@@ -135,4 +135,38 @@ fn i9_near_the_end_of_a_disk_only_commits_take_space() {
     assert!(usage.used_bytes > 16 * MIB && usage.free_bytes() >= 2 * usage.reserve_bytes(), "{usage:?}");
     commit(&*engine, &waiting[0]);
     check(&*engine, &[0]);
+}
+
+/// Returns a write in which one bit has flipped after the writer made its checksums.
+fn flipped(offset: u64, mut bytes: Vec<u8>, at: usize) -> Change {
+    let checksums = pando_proto::checksum::of_pages(offset, &bytes);
+    bytes[at] ^= 1;
+    Change::Write { object: object(0), offset, data: bytes.into(), checksums }
+}
+
+#[tokio::test]
+async fn r180_a_bit_that_flips_in_the_memory_of_an_osd_never_becomes_valid() {
+    let large = || random_bytes(1, MIB);
+    let cases = [
+        ("whole pages", false, vec![flipped(0, large(), 5)], true),
+        ("a small write", false, vec![flipped(0, vec![7; 5000], 5)], false),
+        ("before the first border", false, vec![flipped(100, large(), 5)], false),
+        ("a page that is merged", false, vec![flipped(0, large(), 5), write(object(0), 9, b"later")], false),
+        ("compressed", true, vec![flipped(0, vec![7; MIB as usize], 5)], false),
+    ];
+    for (case, compresses, changes, is_stored) in cases {
+        let store = Store::new(EngineKind::Fjall);
+        store.options.compression.set(compresses);
+        let commits =
+            engine::GroupCommit::threaded(store.engine().clone(), Default::default(), Default::default()).unwrap();
+        let outcome = commits.submit(transaction(changes)).await;
+        if is_stored {
+            let read = store.engine().read(PG, object(0), 0, MIB);
+            assert!(outcome.is_ok() && matches!(read, Err(engine::EngineError::Corrupt { .. })), "{case}");
+        } else {
+            assert!(outcome.unwrap_err().to_string().contains("check the memory"), "{case}");
+            assert_eq!(store.engine().header(PG, object(0)), Ok(None), "{case}");
+        }
+        commits.close().await;
+    }
 }

@@ -26,7 +26,7 @@ impl Model {
             Change::DeleteRange { start, end } => self
                 .records
                 .retain(|(of, key), _| *of != pg || key[..] < start[..] || (!end.is_empty() && key[..] >= end[..])),
-            Change::Write { object, offset, data } => {
+            Change::Write { object, offset, data, .. } => {
                 let (header, bytes) = self.objects.entry((pg, *object)).or_default();
                 if !data.is_empty() {
                     let end = *offset as usize + data.len();

@@ -57,7 +57,7 @@ fn change() -> impl Strategy<Value = Change> {
         3 => (body_key(), data.clone()).prop_map(|(key, value)| Change::Put { key, value }),
         2 => prop_oneof![key(), body_key()].prop_map(|key| Change::Delete { key }),
         1 => (key(), key()).prop_map(|(start, end)| Change::DeleteRange { start, end }),
-        4 => (object(), position(), data).prop_map(|(object, offset, data)| Change::Write { object, offset, data }),
+        4 => (object(), position(), data).prop_map(|(object, offset, data)| Change::write(object, offset, data)),
         2 => (object(), position(), position())
             .prop_map(|(object, offset, length)| Change::Zero { object, offset, length }),
         2 => (object(), position()).prop_map(|(object, size)| Change::Truncate { object, size }),
@@ -84,7 +84,8 @@ fn large_transaction() -> impl Strategy<Value = Transaction> {
         |(mut transaction, later, object, offset, length, seed)| {
             let bytes = if seed == 0 { noise(7, length) } else { half_noise(seed, length) };
             transaction.changes.truncate(later);
-            transaction.changes.insert(0, Change::Write { object, offset, data: Buffer::copy_of(&bytes) });
+            let checksums = pando_proto::checksum::of_pages(offset, &bytes);
+            transaction.changes.insert(0, Change::Write { object, offset, data: Buffer::copy_of(&bytes), checksums });
             transaction
         },
     )

@@ -120,7 +120,7 @@ pub fn put(key: &[u8], value: &[u8]) -> Change {
 }
 
 pub fn write(object: ObjectKey, offset: u64, data: &[u8]) -> Change {
-    Change::Write { object, offset, data: Bytes::copy_from_slice(data) }
+    Change::write(object, offset, Bytes::copy_from_slice(data))
 }
 
 pub fn delete_range(start: &'static [u8], end: &'static [u8]) -> Change {

@@ -45,7 +45,10 @@ fn r144_an_exhausted_disk_refuses_only_the_holes_that_may_take_space() {
         let Request::Mutate(first) = write(1) else { unreachable!() };
         pg.request(
             1,
-            Request::Mutate(Mutation { kind: MutationKind::Write { offset: 1_000_000, data: "last".into() }, ..first }),
+            Request::Mutate(Mutation {
+                kind: MutationKind::Write { offset: 1_000_000, data: "last".into(), checksums: Default::default() },
+                ..first
+            }),
         );
         no_header(&mut pg);
         pg.set_fullness(Fullness::Exhausted);
@@ -81,7 +84,7 @@ fn report_space(pg: &mut Pg, full: bool) {
 
 fn write(sequence: u64) -> Request {
     let object = ObjectKey { ino: Ino(7), index: 0 };
-    let kind = MutationKind::Write { offset: 0, data: Bytes::from_static(b"data") };
+    let kind = MutationKind::Write { offset: 0, data: Bytes::from_static(b"data"), checksums: Default::default() };
     Request::Mutate(Mutation {
         session: ClientId(1),
         sequence,

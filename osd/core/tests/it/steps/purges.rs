@@ -37,7 +37,7 @@ fn purge(sequence: u64, generation: u64, index: u64) -> Request {
 }
 
 fn write(sequence: u64, generation: u64, index: u64) -> Request {
-    let kind = MutationKind::Write { offset: 0, data: Bytes::from_static(b"late") };
+    let kind = MutationKind::Write { offset: 0, data: Bytes::from_static(b"late"), checksums: Default::default() };
     Request::Mutate(mutation(sequence, generation, index, kind))
 }
 
@@ -219,7 +219,7 @@ fn r22_the_purge_of_an_ended_session_is_refused() {
 
 /// Returns a write of generation 1 to the object 5.
 fn write_with(sequence: u64, token: ObjectToken) -> Request {
-    let kind = MutationKind::Write { offset: 0, data: Bytes::from_static(b"late") };
+    let kind = MutationKind::Write { offset: 0, data: Bytes::from_static(b"late"), checksums: Default::default() };
     Request::Mutate(Mutation { token, ..mutation(sequence, 1, 5, kind) })
 }
 

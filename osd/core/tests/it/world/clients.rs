@@ -65,7 +65,7 @@ impl World {
         node.next_token += 1;
         let token = node.next_token;
         node.open.insert(token, Open { client, operation, floor });
-        let write = || MutationKind::Write { offset: 0, data: number(1) };
+        let write = || MutationKind::Write { offset: 0, data: number(1), checksums: Default::default() };
         let request = match operation {
             Operation::Fill { generation, index } => Request::Mutate(self.mutation(client, generation, index, write())),
             Operation::Purge { generation } => {
@@ -82,7 +82,7 @@ impl World {
                 generation: 0,
                 token: Default::default(),
                 object: object(client),
-                kind: MutationKind::Write { offset: 0, data: number(sequence) },
+                kind: MutationKind::Write { offset: 0, data: number(sequence), checksums: Default::default() },
             }),
             Operation::ReadRecord => Request::Read(Reads::Keys(vec![keys::record(shard(client), b"k")])),
             Operation::ReadObject => Request::Read(Reads::Object(object(client))),
@@ -98,7 +98,7 @@ impl World {
             0 => MutationKind::Delete,
             1 => MutationKind::Truncate { size: offset },
             2 | 3 => MutationKind::Zero { offset, length: 12 },
-            _ => MutationKind::Write { offset, data: number(self.dice.next()) },
+            _ => MutationKind::Write { offset, data: number(self.dice.next()), checksums: Default::default() },
         };
         let object = ObjectKey { ino: Ino(300), index: self.dice.below(2) as u64 };
         Mutation { object, ..self.mutation(client, 0, 0, kind) }

@@ -60,7 +60,7 @@ impl World {
         let damage = match self.dice.below(3) {
             0 => Change::Forget { object: copy },
             1 => Change::SetHeader { object: copy, generation: 1, deleted: false, sessions_before: 0 },
-            _ => Change::Write { object: copy, offset: 0, data: Bytes::from_static(b"damaged") },
+            _ => Change::write(copy, 0, Bytes::from_static(b"damaged")),
         };
         disk.apply(&[damage]);
         self.scrub =

@@ -176,7 +176,11 @@ impl KeptFile {
 
     fn begin_stale_write(&mut self, index: usize) {
         if let Some(before_trim) = self.trimmed[index].checked_sub(1) {
-            let mutation = self.mutation(index, before_trim, MutationKind::Write { offset: 0, data: number(1) });
+            let mutation = self.mutation(
+                index,
+                before_trim,
+                MutationKind::Write { offset: 0, data: number(1), checksums: Default::default() },
+            );
             self.add(Call::StaleWrite(mutation));
         }
     }
@@ -188,7 +192,7 @@ impl KeptFile {
             0 | 1 => MutationKind::Delete,
             2 => MutationKind::Truncate { size: offset },
             3 => MutationKind::Zero { offset: offset / 4, length: 20 },
-            _ => MutationKind::Write { offset, data: number(dice.next()) },
+            _ => MutationKind::Write { offset, data: number(dice.next()), checksums: Default::default() },
         };
         // Nobody writes with the generation of a truncation or of a purge (R22).
         let trims = u64::from(choice <= 2);
@@ -240,7 +244,7 @@ impl KeptFile {
         }
         let bytes = &mut self.present[index];
         match &mutation.kind {
-            MutationKind::Write { offset, data } => {
+            MutationKind::Write { offset, data, .. } => {
                 let range = *offset as usize..*offset as usize + data.len();
                 bytes.resize(bytes.len().max(range.end), 0);
                 bytes[range].copy_from_slice(data);

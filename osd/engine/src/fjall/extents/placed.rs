@@ -4,15 +4,16 @@ use std::fs::File;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_proto::PgId;
+use pando_proto::{PgId, checksum};
 use pando_rpc::buffer::{Buffer, is_aligned};
 
 use super::plan::SpanChange;
 use super::reservations::{Reservation, Reservations, Settlement};
-use super::row::Slot;
+use super::row::{Form, Slot};
 use super::segments::push_range;
 use super::{PAGE_BYTES, PageChanges, SPAN_PAGES, Segments};
 use crate::compression::{PackedPages, split_into_frames};
+use crate::prepared::{Write, changed_in_memory};
 use crate::{ObjectKey, Prepared, Result};
 
 /// Up to 16 pages of a write, within one span.
@@ -22,7 +23,7 @@ struct Piece {
     plain: Bytes,
     /// The pages are stored in this form, if it is smaller.
     frame: Option<PackedPages>,
-    /// The pages, unless they are in a frame. The addresses count from the start of the piece.
+    /// The pages without the frame. The addresses count from the start of the piece.
     slots: Vec<Slot>,
 }
 
@@ -41,6 +42,7 @@ impl Piece {
 pub struct PlacedWrite {
     pg: PgId,
     object: ObjectKey,
+    data: Bytes,
     pieces: Vec<Piece>,
     reservation: Reservation,
     /// The descriptors that have written the pages, by their segments.
@@ -52,30 +54,45 @@ impl PlacedWrite {
     ///
     /// # Errors
     /// Those of [`Reservations::reserve`], and of the disk. The commit can still write the data itself.
-    pub fn new(
+    pub(crate) fn new(
         (segments, reservations): (&Segments, &Reservations),
-        (pg, object, offset): (PgId, ObjectKey, u64),
-        data: &Bytes,
+        pg: PgId,
+        write: Write<'_>,
         frames: &[PackedPages],
         claim: &dyn Fn(u64) -> bool,
     ) -> Result<Self> {
+        let Write { object, offset, data, checksums } = write;
+        let is_at_border = offset.is_multiple_of(PAGE_BYTES as u64);
+        // R180: the commit merges the bytes before the border, and the frames have checksums of their own.
+        if !is_at_border || !frames.is_empty() {
+            write.verify()?;
+        }
+        let mut of_writer = checksum::values(checksums).skip(usize::from(!is_at_border));
         let piece = |(first_page, plain): (u32, Bytes)| {
             let is_same = |frame: &&PackedPages| {
                 (frame.object, frame.first_page) == (object, first_page) && std::ptr::eq(&frame.plain[..], &plain[..])
             };
-            let frame = frames.iter().find(is_same).cloned();
+            let slot = |((page, address), content): ((u8, u64), &[u8])| {
+                let form = Form::Plain { checksum: of_writer.next().unwrap_or_else(|| checksum::crc32c(content)) };
+                Slot { page, address, length: content.len() as u16, form }
+            };
             let pages = ((first_page % SPAN_PAGES) as u8..).zip(0..).zip(plain.chunks(PAGE_BYTES));
-            let slots = pages.map(|((page, address), content)| Slot::new(page, address, content));
-            Piece { first_page, slots: if frame.is_some() { Vec::new() } else { slots.collect() }, plain, frame }
+            let slots = pages.map(slot).collect();
+            Piece { first_page, slots, frame: frames.iter().find(is_same).cloned(), plain }
         };
         let pieces: Vec<Piece> = split_into_frames(offset, data).map(piece).collect();
         let pages: usize = pieces.iter().map(Piece::stored_pages).sum();
         let reservation = reservations.reserve(segments, pages as u64, claim)?;
-        let is_ready = is_aligned(data) && offset.is_multiple_of(PAGE_BYTES as u64);
+        let is_ready = is_aligned(data) && is_at_border;
         let stored =
             if is_ready && pieces.iter().all(|it| it.frame.is_none()) { data.clone() } else { join(&pieces, pages) };
         let files = segments.write_directly(reservation.addresses.start, &stored)?;
-        Ok(Self { pg, object, pieces, reservation, files })
+        Ok(Self { pg, object, data: data.clone(), pieces, reservation, files })
+    }
+
+    /// Returns true if this is the write of these very bytes.
+    pub(crate) fn is_of(&self, data: &[u8]) -> bool {
+        std::ptr::eq(&self.data[..], data)
     }
 }
 
@@ -95,17 +112,22 @@ fn join(pieces: &[Piece], pages: usize) -> Bytes {
 
 impl PageChanges {
     /// Replaces changed pages by placed ones with their content. The caller confirms the result when the commit is durable.
-    pub fn use_placed(&mut self, reservations: &Reservations, prepared: &[&Prepared]) -> Option<Settlement> {
+    ///
+    /// # Errors
+    /// [`EngineError::Io`](crate::EngineError::Io) if a page that the commit may merge has changed in memory.
+    pub fn use_placed(&mut self, reservations: &Reservations, prepared: &[&Prepared]) -> Result<Option<Settlement>> {
         let all = prepared.iter().flat_map(|prepared| &prepared.placed);
         let writes: Vec<&PlacedWrite> = all.filter(|write| reservations.is_open(&write.reservation)).collect();
-        let settlement = reservations.settle(writes.iter().map(|write| &write.reservation))?;
+        let Some(settlement) = reservations.settle(writes.iter().map(|write| &write.reservation)) else {
+            return Ok(None);
+        };
         self.unused.clone_from(&settlement.abandoned);
         self.reservations = Some(settlement.state.clone());
-        writes.iter().for_each(|write| self.use_write(write));
-        Some(settlement)
+        writes.iter().try_for_each(|write| self.use_write(write))?;
+        Ok(Some(settlement))
     }
 
-    fn use_write(&mut self, write: &PlacedWrite) {
+    fn use_write(&mut self, write: &PlacedWrite) -> Result<()> {
         self.unsynced.extend_from_slice(&write.files);
         let mut address = write.reservation.addresses.start;
         for piece in &write.pieces {
@@ -116,9 +138,12 @@ impl PageChanges {
             for (index, address) in addresses.enumerate() {
                 if used >> index & 1 == 0 {
                     push_range(&mut self.unused, address..address + 1);
+                    let content = piece.plain.chunks(PAGE_BYTES).nth(index).unwrap_or_default();
+                    piece.slots[index].matches(content).ok_or_else(changed_in_memory)?;
                 }
             }
         }
+        Ok(())
     }
 }
 

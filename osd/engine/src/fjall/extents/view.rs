@@ -3,11 +3,11 @@
 use std::io::{self, ErrorKind};
 
 use bytes::{Buf as _, Bytes};
-use pando_proto::PgId;
+use pando_proto::{PgId, checksum};
 use pando_rpc::buffer::Buffer;
 
 use super::keys::{self, KeyKind, last_number};
-use super::row::{Frame, Row, Slot};
+use super::row::{Form, Frame, Row, Slot};
 use super::{PAGE_BYTES, SPAN_PAGES, Segments, page_of};
 use crate::fjall::sealed::SealedChange;
 use crate::format::{self, BLOCK_BYTES, Space};
@@ -221,34 +221,55 @@ impl<T: KeyValues> View for PagedView<'_, T> {
     }
 
     fn read(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes> {
-        let Some(end) = readable_end(self, pg, object, offset, length)? else { return Ok(Bytes::new()) };
+        self.read_pages(pg, object, offset, length).map(|(data, _)| data)
+    }
+
+    fn read_with_checksums(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<(Bytes, Bytes)> {
+        let (data, slots) = self.read_pages(pg, object, offset, length)?;
+        let mut slots = slots.iter().peekable();
+        let mut checksums = Vec::with_capacity((data.len() / PAGE_BYTES + 2) * size_of::<u32>());
+        for (page, content) in (page_of(offset)..).zip(checksum::pages(offset, &data)) {
+            let is_whole = |slot: &Slot| {
+                usize::from(slot.length) == content.len() && u64::from(page) * PAGE_BYTES as u64 >= offset
+            };
+            let stored = slots.next_if(|(number, _)| *number == page).filter(|(_, slot)| is_whole(slot));
+            let value = match stored.map(|(_, slot)| slot.form) {
+                Some(Form::Plain { checksum }) => checksum,
+                _ => checksum::crc32c(content),
+            };
+            checksums.extend_from_slice(&value.to_le_bytes());
+        }
+        Ok((data, checksums.into()))
+    }
+}
+
+impl<T: KeyValues> PagedView<'_, T> {
+    /// Returns bytes of an object, and the slots of their pages with the numbers of these.
+    fn read_pages(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<(Bytes, Vec<(u32, Slot)>)> {
+        let Some(end) = readable_end(self, pg, object, offset, length)? else { return Ok(Default::default()) };
         let first = page_of(offset);
         let last = page_of(end - 1);
-        let (mut pages, mut slots) = (Vec::new(), Vec::new());
+        let mut pages = Vec::new();
         for span in first / SPAN_PAGES..=last / SPAN_PAGES {
-            for slot in self.row(pg, object, span)?.slots() {
-                let page = span * SPAN_PAGES + u32::from(slot.page);
-                if (first..=last).contains(&page) {
-                    pages.push((page, slots.len()));
-                    slots.push(*slot);
-                }
-            }
+            let row = self.row(pg, object, span)?;
+            let numbered = row.slots().iter().map(|slot| (span * SPAN_PAGES + u32::from(slot.page), *slot));
+            pages.extend(numbered.filter(|(page, _)| (first..=last).contains(page)));
         }
         // The buffer has whole pages. Those that no row names are holes.
         let mut buffer = Buffer::new((last - first + 1) as usize * PAGE_BYTES);
         let mut filled = 0;
-        for extent in pages.chunk_by(|one, next| one.0 + 1 == next.0 && slots[one.1].adjoins(&slots[next.1])) {
-            let (page, index) = extent[0];
+        for extent in pages.chunk_by(|one, next| one.0 + 1 == next.0 && one.1.adjoins(&next.1)) {
+            let (page, slots) = (extent[0].0, Vec::from_iter(extent.iter().map(|(_, slot)| *slot)));
             let at = (page - first) as usize * PAGE_BYTES;
             buffer[filled..at].fill(0);
             filled = at + extent.len() * PAGE_BYTES;
-            self.read_extent(pg, object, page, &slots[index..][..extent.len()], &mut buffer[at..filled])?;
+            self.read_extent(pg, object, page, &slots, &mut buffer[at..filled])?;
         }
         buffer[filled..].fill(0);
         if self.has_blocks {
             self.read_blocks(pg, object, first, &mut buffer)?;
         }
         let skipped = offset as usize % PAGE_BYTES;
-        Ok(buffer.freeze().slice(skipped..skipped + (end - offset) as usize))
+        Ok((buffer.freeze().slice(skipped..skipped + (end - offset) as usize), pages))
     }
 }

@@ -232,6 +232,6 @@ async fn r87_an_osd_keeps_its_memory_in_floods_of_calls() {
     let session = victim.client.id().0;
     let mutation = Some(osd::Mutation { session, sequence: 100, generation, map_epoch, ..Default::default() });
     let write =
-        osd::WriteRequest { object, mutation, offset: 0, data: noise(1, OBJECT_BYTES).into(), losses_before: 0 };
+        osd::WriteRequest { object, mutation, offset: 0, data: noise(1, OBJECT_BYTES).into(), ..Default::default() };
     victim.flood("osd", "/pando.osd.v1.ObjectService/Write", write, OBJECT_BYTES).await;
 }
