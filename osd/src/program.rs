@@ -99,7 +99,7 @@ pub struct Settings {
     /// Maximum concurrent disk reads, 1 to 1024 [default: 32].
     #[arg(long, value_name = "COUNT")]
     read_threads: Option<usize>,
-    /// Threads for mounts' large reads and writes, 0 to 64 [default: 4].
+    /// Threads that receive large data, and as many that replicate them, 0 to 64 [default: 4].
     #[arg(long, value_name = "COUNT")]
     data_threads: Option<usize>,
     /// Disk usage, in percent, at which the OSD accepts only deletes [default: 95].

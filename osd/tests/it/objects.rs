@@ -68,6 +68,7 @@ async fn r22_a_repeated_write_is_applied_once_and_an_ended_session_is_refused() 
         }),
         offset: 0,
         data: bytes(data),
+        checksums: Default::default(),
         losses_before: 0,
     };
     let objects = cluster.objects();

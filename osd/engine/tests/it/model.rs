@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use pando_osd_core::keys;
 use pando_osd_engine::{Change, Engine, ObjectHeader, ObjectKey, Transaction};
 use pando_proto::PgId;
+use pando_proto::checksum::of_pages;
 
 #[derive(Default)]
 pub struct Model {
@@ -113,13 +114,15 @@ impl Model {
         assert_eq!(seen, expected.iter().map(|((_, object), (header, _))| (*object, *header)).collect::<Vec<_>>());
         for ((_, object), (header, bytes)) in expected {
             assert_eq!(engine.header(pg, *object).unwrap(), Some(*header));
-            let read = engine.read(pg, *object, 0, u64::MAX).unwrap();
+            let (read, checksums) = engine.read_with_checksums(pg, *object, 0, u64::MAX).unwrap();
+            assert!(checksums == of_pages(0, bytes), "the checksums of object {object} differ");
             assert!(read == bytes[..], "object {object} of {} bytes differs", bytes.len());
             assert!(engine.stored_bytes(pg, *object).unwrap() <= header.size);
             let from = bytes.len() / 3;
             let to = bytes.len() * 2 / 3;
-            let part = engine.read(pg, *object, from as u64, (to - from) as u64).unwrap();
+            let (part, checksums) = engine.read_with_checksums(pg, *object, from as u64, (to - from) as u64).unwrap();
             assert!(part == bytes[from..to], "part {from}..{to} of object {object} differs");
+            assert!(checksums == of_pages(from as u64, &part), "the checksums of {from}..{to} of object {object} differ");
         }
     }
 }
