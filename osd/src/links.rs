@@ -14,13 +14,16 @@ use futures_util::StreamExt as _;
 use futures_util::future::OptionFuture;
 use pando_mon_client::ClusterStamp;
 use pando_proto::ids::METADATA_POOL;
+use pando_proto::osd::replica_message::Body;
 use pando_proto::osd::replication_service_client::ReplicationServiceClient;
+use pando_proto::osd::stored_change::Change;
 use pando_proto::osd::{ReplicaFrame, ReplicaMessage};
-use pando_proto::{Error, MAX_MESSAGE_BYTES, OsdId};
+use pando_proto::{Error, MAX_MESSAGE_BYTES, OsdId, Reason, checksum};
 use pando_rpc::{Backoff, DataThreads, Keepalive, Net, queue};
 use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::sync::{RwLock, RwLockReadGuard, oneshot};
+use tokio::time::{Instant, timeout};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Request, Streaming};
 
@@ -38,6 +41,8 @@ pub(crate) const FRAME_BYTES: usize = 4 << 20;
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(20);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
+/// For this time, a new link may repeat the writes that were under way when the last one broke.
+const SUSPECT_TIME: Duration = Duration::from_secs(5);
 
 /// The method of both streams.
 pub(crate) const REPLICATE: &str = "/pando.osd.v1.ReplicationService/Replicate";
@@ -62,6 +67,7 @@ pub struct Links {
 struct OutgoingLink {
     queue: Queue,
     data_queue: Option<Queue>,
+    opened: Instant,
     _gone: oneshot::Sender<()>,
 }
 
@@ -133,6 +139,12 @@ impl Links {
     pub fn send(&self, osd: &Arc<Osd>, to: OsdId, message: ReplicaMessage) {
         let mut outgoing = self.outgoing.lock();
         match outgoing.get(&to) {
+            // R180: the other OSD may have closed the last link because of this very message, and would do so again.
+            Some(Some(open)) if open.opened.elapsed() < SUSPECT_TIME && !is_intact(&message) => {
+                drop(outgoing);
+                let text = "the bytes of a write have changed in memory: check the memory of this machine";
+                osd.fail(Error::new(Reason::Storage, text));
+            }
             Some(Some(open)) => {
                 let data_queue = open.data_queue.as_ref().filter(|_queue| message.pool != METADATA_POOL.0);
                 if data_queue.unwrap_or(&open.queue).push(message).is_err() {
@@ -195,7 +207,7 @@ async fn keep_open(osd: Arc<Osd>, to: OsdId) {
     let opening = async {
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
         loop {
-            let begun = tokio::time::Instant::now();
+            let begun = Instant::now();
             if Links::is_peer_up(&osd, to) {
                 osd.mon.osd_links().broke(to);
             } else {
@@ -225,18 +237,14 @@ async fn run_link(osd: &Arc<Osd>, to: OsdId) -> Result<(), Error> {
     let (queue, frames) = frames();
     let mut request = Request::new(frames);
     request.metadata_mut().insert(LINK_HEADER, LinkName { from: osd.me, to, number: 0 }.header());
-    let opening = async {
-        let (metadata, replies, _) = client.replicate(request).await?.into_parts();
-        let data = match metadata.get(LINK_HEADER) {
-            Some(link) => Some(DataStream::open(&osd.links, &address, link.clone()).await?),
-            None => None,
-        };
-        Ok::<_, Error>((replies, data.unzip()))
+    let Ok(opened) = timeout(OPEN_TIMEOUT, client.replicate(request)).await else { return Ok(()) };
+    let (metadata, mut replies, _) = opened?.into_parts();
+    let (data_queue, mut data) = match metadata.get(LINK_HEADER) {
+        Some(link) => open_data_stream(osd, to, &address, link.clone()).await.unzip(),
+        None => (None, None),
     };
-    let Ok(opened) = tokio::time::timeout(OPEN_TIMEOUT, opening).await else { return Ok(()) };
-    let (mut replies, (data_queue, mut data)) = opened?;
     let (gone, ends) = oneshot::channel();
-    osd.links.outgoing.lock().insert(to, Some(OutgoingLink { queue, data_queue, _gone: gone }));
+    osd.links.outgoing.lock().insert(to, Some(OutgoingLink { queue, data_queue, opened: Instant::now(), _gone: gone }));
     osd.mon.osd_links().opened(to);
     notify_pgs(osd, to, true).await;
     let broken = tokio::select! {
@@ -249,6 +257,30 @@ async fn run_link(osd: &Arc<Osd>, to: OsdId) -> Result<(), Error> {
     osd.mon.osd_links().broke(to);
     notify_pgs(osd, to, false).await;
     broken
+}
+
+/// Opens the second stream of a link. Without it, the first one carries everything.
+async fn open_data_stream(
+    osd: &Osd,
+    to: OsdId,
+    address: &str,
+    link: MetadataValue<Ascii>,
+) -> Option<(Queue, DataStream)> {
+    let opened = timeout(OPEN_TIMEOUT, DataStream::open(&osd.links, address, link)).await;
+    let opened = opened.unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("it does not answer")));
+    let warn = |status: &tonic::Status| {
+        tracing::warn!(%to, cause = status.message(), "another OSD takes no second connection: data may delay metadata");
+    };
+    opened.inspect_err(warn).ok()
+}
+
+/// Returns true if the writes of a message still have the checksums of their writer.
+fn is_intact(message: &ReplicaMessage) -> bool {
+    let Some(Body::Append(entry)) = &message.body else { return true };
+    entry.changes.iter().all(|change| match &change.change {
+        Some(Change::Write(write)) => checksum::matches_pages(write.offset, &write.data, &write.checksums),
+        _ => true,
+    })
 }
 
 async fn read_answers(osd: &Arc<Osd>, to: OsdId, replies: &mut Streaming<ReplicaFrame>) -> Result<(), Error> {

@@ -159,7 +159,7 @@ impl<'a> Calls<'a> {
         let refusal = error_result(&Error::new(Reason::TooLarge, message));
         let refusal_bytes = bytes_in_batch(&refusal);
         // Each result takes the place of a refusal.
-        let mut free_bytes = MAX_MESSAGE_BYTES - count * refusal_bytes;
+        let mut free_bytes = MAX_MESSAGE_BYTES - pando_proto::checksum::FIELD_BYTES - count * refusal_bytes;
         let mut results = Vec::with_capacity(count);
         let mut operations = operations.into_iter().peekable();
         'groups: while let Some(first) = operations.next() {

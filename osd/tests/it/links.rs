@@ -16,7 +16,9 @@ use pando_osd::{Config, Storage};
 use pando_osd_core::{Body, Message};
 use pando_proto::osd::replication_service_client::ReplicationServiceClient;
 use pando_proto::osd::replication_service_server::{ReplicationService, ReplicationServiceServer};
-use pando_proto::osd::{ReplicaFrame, ReplicaMessage};
+use pando_proto::osd::{
+    ObjectExtent, ReplicaEntry, ReplicaFrame, ReplicaMessage, StoredChange, replica_message, stored_change,
+};
 use pando_proto::{Epoch, OsdId, PgId, PoolId};
 use pando_rpc::{Lease, Net, Shutdown, SystemClock, TcpNet};
 use parking_lot::Mutex;
@@ -126,7 +128,6 @@ async fn both_sides_of_a_stream_end_and_a_newer_stream_replaces_an_older() {
 
 #[test]
 fn r134_a_frame_for_data_shares_its_large_writes_and_is_an_ordinary_message() {
-    use pando_proto::osd::{ObjectExtent, ReplicaEntry, StoredChange, replica_message, stored_change};
     let large = bytes::Bytes::from(vec![7; 100_000]);
     let write = |data| StoredChange {
         change: Some(stored_change::Change::Write(ObjectExtent {
@@ -177,6 +178,27 @@ async fn r134_data_use_a_second_stream_unless_the_other_osd_knows_none() {
         osd.shutdown.stop();
         shutdown.stop();
     }
+}
+
+#[tokio::test]
+async fn r180_an_osd_stops_instead_of_repeating_a_write_that_has_changed_in_its_memory() {
+    let (streams, _opened) = tokio::sync::mpsc::unbounded_channel();
+    let routes = pando_rpc::standard_routes("pando.osd.v1").await;
+    let (address, shutdown) = serve(routes.add_service(ReplicationServiceServer::new(Deaf(streams, true)))).await;
+    let osd = osd(&address);
+    let write =
+        ObjectExtent { data: "x".into(), checksums: pando_proto::checksum::of_pages(0, b"y"), ..Default::default() };
+    let changes = vec![StoredChange { change: Some(stored_change::Change::Write(write)) }];
+    let body = Some(replica_message::Body::Append(ReplicaEntry { changes, ..ReplicaEntry::default() }));
+    let sending = async {
+        while osd.failure.get().is_none() {
+            osd.links.send(&osd, OTHER, ReplicaMessage { body: body.clone(), ..probe(1, 1) });
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, sending).await.expect("the OSD stops");
+    assert!(osd.failure.get().unwrap().message.contains("check the memory"));
+    shutdown.stop();
 }
 
 /// Accepts streams, and neither reads nor answers. The flag says whether it knows the second stream of a link.

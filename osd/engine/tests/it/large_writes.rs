@@ -170,3 +170,13 @@ async fn r180_a_bit_that_flips_in_the_memory_of_an_osd_never_becomes_valid() {
         commits.close().await;
     }
 }
+
+#[test]
+fn r180_a_write_that_has_waited_beyond_a_reopening_is_checked_again() {
+    let mut store = Store::new(EngineKind::Fjall);
+    let transaction = transaction(vec![flipped(0, random_bytes(1, MIB), 5)]);
+    let prepared = store.engine().prepare(&transaction);
+    store.reopen();
+    let refusal = store.engine().commit_prepared(&[transaction], &[&prepared]).unwrap_err();
+    assert!(refusal.to_string().contains("check the memory"), "{refusal}");
+}

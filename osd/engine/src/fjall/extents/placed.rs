@@ -35,6 +35,12 @@ impl Piece {
     fn stored_pages(&self) -> usize {
         self.stored().len().div_ceil(PAGE_BYTES)
     }
+
+    /// Checks a page that the commit may merge, or store with a checksum of its own (R180).
+    fn verify(&self, index: usize) -> Result<()> {
+        let content = self.plain.chunks(PAGE_BYTES).nth(index).unwrap_or_default();
+        self.slots[index].matches(content).ok_or_else(changed_in_memory)
+    }
 }
 
 /// The pages of one write, which are in their segments but not durable yet.
@@ -117,7 +123,10 @@ impl PageChanges {
     /// [`EngineError::Io`](crate::EngineError::Io) if a page that the commit may merge has changed in memory.
     pub fn use_placed(&mut self, reservations: &Reservations, prepared: &[&Prepared]) -> Result<Option<Settlement>> {
         let all = prepared.iter().flat_map(|prepared| &prepared.placed);
-        let writes: Vec<&PlacedWrite> = all.filter(|write| reservations.is_open(&write.reservation)).collect();
+        let (writes, stale): (Vec<_>, Vec<_>) = all.partition(|write| reservations.is_open(&write.reservation));
+        for piece in stale.iter().flat_map(|write| &write.pieces) {
+            (0..piece.slots.len()).try_for_each(|index| piece.verify(index))?;
+        }
         let Some(settlement) = reservations.settle(writes.iter().map(|write| &write.reservation)) else {
             return Ok(None);
         };
@@ -138,8 +147,7 @@ impl PageChanges {
             for (index, address) in addresses.enumerate() {
                 if used >> index & 1 == 0 {
                     push_range(&mut self.unused, address..address + 1);
-                    let content = piece.plain.chunks(PAGE_BYTES).nth(index).unwrap_or_default();
-                    piece.slots[index].matches(content).ok_or_else(changed_in_memory)?;
+                    piece.verify(index)?;
                 }
             }
         }
