@@ -109,7 +109,7 @@ impl Transaction {
     fn packable_writes(&self) -> impl Iterator<Item = (ObjectKey, u64, &Bytes)> {
         let is_large = self.bytes() >= FRAME_BYTES;
         self.changes.iter().filter_map(move |change| match change {
-            Change::write(object, offset, data) if is_large || *offset == 0 && data.len() >= MIN_WRITE_BYTES => {
+            Change::Write { object, offset, data, .. } if is_large || *offset == 0 && data.len() >= MIN_WRITE_BYTES => {
                 Some((*object, *offset, data))
             }
             _ => None,
