@@ -67,7 +67,8 @@ pub struct Links {
 struct OutgoingLink {
     queue: Queue,
     data_queue: Option<Queue>,
-    opened: Instant,
+    /// The time at which the link has opened, if it follows one that broke.
+    reopened: Option<Instant>,
     _gone: oneshot::Sender<()>,
 }
 
@@ -140,7 +141,7 @@ impl Links {
         let mut outgoing = self.outgoing.lock();
         match outgoing.get(&to) {
             // R180: the other OSD may have closed the last link because of this very message, and would do so again.
-            Some(Some(open)) if open.opened.elapsed() < SUSPECT_TIME && !is_intact(&message) => {
+            Some(Some(open)) if open.reopened.is_some_and(|at| at.elapsed() < SUSPECT_TIME) && !is_intact(&message) => {
                 drop(outgoing);
                 let text = "the bytes of a write have changed in memory: check the memory of this machine";
                 osd.fail(Error::new(Reason::Storage, text));
@@ -206,6 +207,7 @@ async fn keep_open(osd: Arc<Osd>, to: OsdId) {
     let stopped = osd.shutdown.clone();
     let opening = async {
         let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
+        let mut was_open = false;
         loop {
             let begun = Instant::now();
             if Links::is_peer_up(&osd, to) {
@@ -213,7 +215,7 @@ async fn keep_open(osd: Arc<Osd>, to: OsdId) {
             } else {
                 osd.mon.osd_links().opened(to);
             }
-            if let Err(error) = run_link(&osd, to).await {
+            if let Err(error) = run_link(&osd, to, &mut was_open).await {
                 tracing::debug!(%to, %error, "the link to another OSD broke");
             }
             if begun.elapsed() > MAX_RETRY_DELAY {
@@ -225,7 +227,7 @@ async fn keep_open(osd: Arc<Osd>, to: OsdId) {
     stopped.run_until_stopped(opening).await;
 }
 
-async fn run_link(osd: &Arc<Osd>, to: OsdId) -> Result<(), Error> {
+async fn run_link(osd: &Arc<Osd>, to: OsdId, was_open: &mut bool) -> Result<(), Error> {
     let map = osd.map.current();
     let Some(address) = map.osds.get(&to).map(|found| found.address.clone()) else { return Ok(()) };
     // The id of an OSD does not identify the cluster: each cluster has an osd.1.
@@ -243,8 +245,9 @@ async fn run_link(osd: &Arc<Osd>, to: OsdId) -> Result<(), Error> {
         Some(link) => open_data_stream(osd, to, &address, link.clone()).await.unzip(),
         None => (None, None),
     };
+    let reopened = std::mem::replace(was_open, true).then(Instant::now);
     let (gone, ends) = oneshot::channel();
-    osd.links.outgoing.lock().insert(to, Some(OutgoingLink { queue, data_queue, opened: Instant::now(), _gone: gone }));
+    osd.links.outgoing.lock().insert(to, Some(OutgoingLink { queue, data_queue, reopened, _gone: gone }));
     osd.mon.osd_links().opened(to);
     notify_pgs(osd, to, true).await;
     let broken = tokio::select! {

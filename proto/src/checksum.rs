@@ -2,7 +2,10 @@
 //!
 //! The last one is a field that no schema has, so any peer of gRPC skips it. It covers all later bytes of the message:
 //! the content of a file, and the fields that say where that belongs. A message without the field is accepted.
+//!
+//! Further such fields name *gaps*: large contents that it leaves out, because the checksums of their pages cover them.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
@@ -13,6 +16,10 @@ use tonic::Status;
 const KEY: [u8; 2] = [0xfd, 0x7f];
 /// Bytes of the field, with its key.
 pub const FIELD_BYTES: usize = KEY.len() + size_of::<u32>();
+/// The key of field 2046, which has the start and the length of a gap in 32 bits each.
+const GAP_KEY: [u8; 2] = [0xf1, 0x7f];
+/// Bytes of that field, with its key.
+pub const GAP_BYTES: usize = GAP_KEY.len() + size_of::<u64>();
 /// The text for a wrong checksum.
 pub const DAMAGE: &str = "bytes have changed on their way: check the network and the memory of both machines";
 /// Bytes of a page of an object.
@@ -27,6 +34,9 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
 
 /// Returns the CRC32C of bytes that follow others with the checksum `before`.
 pub fn crc32c_append(before: u32, bytes: &[u8]) -> u32 {
+    if before == 0 {
+        return crc32c(bytes);
+    }
     let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!before));
     digest.update(bytes);
     digest.finalize() as u32
@@ -77,42 +87,54 @@ pub fn damaged_messages() -> u64 {
     DAMAGED_MESSAGES.load(Ordering::Relaxed)
 }
 
-/// The check of one message, which may arrive in parts.
-#[derive(Debug, Default)]
-pub struct MessageCheck {
-    field: [u8; FIELD_BYTES],
-    field_bytes: usize,
-    checksum: u32,
+/// Returns the field for a gap at these bytes of its message.
+pub fn gap_field(gap: Range<usize>) -> [u8; GAP_BYTES] {
+    let ([a, b, c, d], [e, f, g, h]) = ((gap.start as u32).to_le_bytes(), (gap.len() as u32).to_le_bytes());
+    [GAP_KEY[0], GAP_KEY[1], a, b, c, d, e, f, g, h]
 }
 
-impl MessageCheck {
-    /// Adds the next bytes.
-    pub fn add(&mut self, bytes: &[u8]) {
-        let (lead, rest) = bytes.split_at(bytes.len().min(FIELD_BYTES - self.field_bytes));
-        self.field[self.field_bytes..][..lead.len()].copy_from_slice(lead);
-        self.field_bytes += lead.len();
-        self.checksum = if self.checksum == 0 { crc32c(rest) } else { crc32c_append(self.checksum, rest) };
-    }
+fn take<const N: usize>(bytes: &mut impl Iterator<Item = u8>) -> Option<[u8; N]> {
+    let mut taken = [0; N];
+    taken.iter_mut().try_for_each(|byte| bytes.next().map(|next| *byte = next))?;
+    Some(taken)
+}
 
-    /// Ends the message.
-    ///
-    /// # Errors
-    /// The message has changed on its way. The status is that of a broken connection, so the sender repeats the call.
-    pub fn finish(&self) -> Result<(), Status> {
-        let expected = field(self.checksum);
-        let wrong_bits_of_key = (self.field[0] ^ KEY[0]).count_ones() + (self.field[1] ^ KEY[1]).count_ones();
-        let is_damaged = match wrong_bits_of_key {
-            0 => self.field != expected || self.field_bytes < FIELD_BYTES,
-            // With another key, the checksum would be read as other fields.
-            1 => self.field[KEY.len()..] == expected[KEY.len()..],
-            _ => false,
-        };
-        if !is_damaged {
-            return Ok(());
-        }
-        count_damage();
-        Err(Status::unavailable(DAMAGE))
+/// Checks a message that consists of these parts.
+///
+/// # Errors
+/// The message has changed on its way. The status is that of a broken connection, so the sender repeats the call.
+pub fn verify<'m>(parts: impl Iterator<Item = &'m [u8]> + Clone) -> Result<(), Status> {
+    let mut bytes = parts.clone().flatten().copied();
+    let Some(key) = take::<2>(&mut bytes) else { return Ok(()) };
+    let wrong_bits_of_key = (key[0] ^ KEY[0]).count_ones() + (key[1] ^ KEY[1]).count_ones();
+    if wrong_bits_of_key > 1 {
+        return Ok(());
     }
+    let stored = take(&mut bytes).map(u32::from_le_bytes);
+    let mut gaps = std::iter::from_fn(|| {
+        take(&mut bytes).filter(|key| *key == GAP_KEY)?;
+        let (start, length) = (u32::from_le_bytes(take(&mut bytes)?), u32::from_le_bytes(take(&mut bytes)?));
+        Some(start as usize..start.saturating_add(length) as usize)
+    });
+    let (mut sum, mut at, mut gap) = (0, 0, 0..FIELD_BYTES);
+    for mut part in parts {
+        while !part.is_empty() {
+            if at >= gap.end {
+                gap = gaps.next().unwrap_or(usize::MAX..usize::MAX);
+                continue;
+            }
+            let is_covered = at < gap.start;
+            let (first, rest) = part.split_at(part.len().min(if is_covered { gap.start } else { gap.end } - at));
+            sum = if is_covered { crc32c_append(sum, first) } else { sum };
+            (at, part) = (at + first.len(), rest);
+        }
+    }
+    // If only a bit of the key has flipped, the checksum would be read as other fields.
+    if (wrong_bits_of_key == 0) == (stored == Some(sum)) {
+        return Ok(());
+    }
+    count_damage();
+    Err(Status::unavailable(DAMAGE))
 }
 
 #[cfg(test)]
@@ -123,10 +145,7 @@ mod tests {
     use crate::osd::ReadResponse;
 
     fn passes(message: &[u8], cut: usize) -> bool {
-        let mut check = MessageCheck::default();
-        check.add(&message[..cut]);
-        check.add(&message[cut..]);
-        check.finish().is_ok()
+        verify([&message[..cut], &message[cut..]].into_iter()).is_ok()
     }
 
     #[test]
@@ -143,6 +162,19 @@ mod tests {
         let checksums = of_pages(4000, &data);
         assert!(matches_pages(4000, &data, &checksums) && matches_pages(4000, &data, &[]));
         assert!(!matches_pages(4001, &data, &checksums) && !matches_pages(4000, &data, &checksums[..8]));
+    }
+
+    #[test]
+    fn r180_only_the_bytes_in_a_gap_may_change() {
+        let gap = gap_field(20..25);
+        let sum = crc32c(&[&gap[..], b"headtail"].concat());
+        let message = [&field(sum)[..], &gap, b"head", b"(gap)", b"tail"].concat();
+        assert!((0..message.len()).all(|cut| passes(&message, cut)));
+        for bit in 0..message.len() * 8 {
+            let mut damaged = message.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(passes(&damaged, 22), (20..25).contains(&(bit / 8)), "bit {bit}");
+        }
     }
 
     #[test]

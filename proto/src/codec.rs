@@ -18,7 +18,7 @@ use tonic::Status;
 use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use crate::access::Role;
-use crate::checksum::{self, MessageCheck, crc32c};
+use crate::checksum::{self, crc32c};
 use crate::methods::rule_of;
 use crate::{Error, Reason};
 
@@ -144,9 +144,7 @@ pub(crate) fn encode(buffer: &mut EncodeBuf<'_>, write: &dyn Fn(&mut Vec<u8>)) {
 
 /// Decodes a message, which the buffer has in one piece.
 pub(crate) fn decode<M: Message + Name + Default>(buffer: &mut DecodeBuf<'_>) -> Result<M, Status> {
-    let mut checksum = MessageCheck::default();
-    checksum.add(buffer.chunk());
-    checksum.finish()?;
+    checksum::verify(std::iter::once(buffer.chunk()))?;
     check(M::PACKAGE, M::NAME, buffer.chunk())?;
     // Each number is cheaper to read from `Bytes`, which shares the memory of the buffer.
     M::decode(buffer.copy_to_bytes(buffer.remaining())).map_err(|error| Status::internal(error.to_string()))

@@ -10,8 +10,10 @@ use parking_lot::Mutex;
 
 /// A large buffer begins at a multiple of this, as direct I/O needs it.
 pub const ALIGNMENT: usize = 4096;
-/// A buffer counts as large from this size on. Large buffers have multiples of it.
+/// A buffer counts as large from this size on.
 pub const LARGE_BYTES: usize = 256 << 10;
+/// The memory of large buffers comes in multiples of this.
+const STEP_BYTES: usize = 64 << 10;
 /// Bytes of the idle buffers, at most.
 const MAX_IDLE_BYTES: usize = 64 << 20;
 
@@ -53,7 +55,7 @@ impl Buffer {
 
     /// Returns an aligned buffer of any length.
     pub fn aligned(length: usize) -> Self {
-        let bytes = length.max(1).next_multiple_of(LARGE_BYTES) + ALIGNMENT;
+        let bytes = length.max(LARGE_BYTES).next_multiple_of(STEP_BYTES) + ALIGNMENT;
         let idle = IDLE.lock().take(bytes);
         let memory = idle.unwrap_or_else(|| vec![0; bytes]);
         Self { start: memory.as_ptr().align_offset(ALIGNMENT), memory, length }

@@ -36,6 +36,7 @@ pub struct BulkMessage(pub(crate) Vec<Bytes>);
 
 impl BulkMessage {
     /// Encodes a message. `large` has the number and the content of a further field, which `message` leaves empty.
+    /// The receiver has to check that content by the checksums of its pages.
     pub fn new(message: &impl Message, large: Option<(u32, Bytes)>) -> Self {
         let mut encoder = Encoder::default();
         encoder.fields(message);

@@ -1,17 +1,20 @@
 """The groups about the CPU time of streams, and about mounted snapshots. They exist only for Pando."""
 
 import os
+import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from statistics import quantiles
 
 from .jobs import COST_FILES, Jobs, busy_seconds
-from .work import COLD_SECONDS, check, metric_total, run
+from .work import COLD_SECONDS, check, create, metric_total, run
 
 STREAM_MIB = 512
 STREAMS = (1, 8)
 REPEATS = 3
+MIN_CREATES = 2
 # The network of a system has no other programs, so this port is free.
 MOUNT_METRICS = "127.0.0.1:7190"
 
@@ -69,6 +72,21 @@ class Datasets(Jobs):
                     run(*other, f"{dd} if={streams}.@@ of=/dev/null")
                 run(*other, f"{dd} if={streams}.@@ iflag=nocache count=0")
             run(*other, f'{each} cmp "$0" {streams}.@@', source)
+            if streams == 1:
+                self.create_beside_streams(source)
+
+    def create_beside_streams(self, source: Path) -> None:
+        """Times small files with fsync on one mount, while another one writes large files."""
+        for turn in range(REPEATS):
+            script = 'seq 4 | xargs -P0 -I@@ dd bs=1M status=none if="$0" of=beside.@@ conv=fsync'
+            latencies: list[float] = []
+            with subprocess.Popen(["sh", "-c", script, source], cwd=self.a) as streams:
+                while len(latencies) < MIN_CREATES or streams.poll() is None:
+                    began = time.monotonic()
+                    create(f"{self.b}/small.{turn}.{len(latencies)}", b"x" * 2048, fsync=True)
+                    latencies.append((time.monotonic() - began) * 1000)
+            check(streams.returncode == 0, "the streams beside small files")
+            self.add_sample("create + fsync beside 4 streams, p99 (ms)", quantiles(latencies, n=100, method="inclusive")[-1])
 
     def frozen(self) -> None:
         """Reads small files twice, on new mounts of a living tree and of its snapshot."""

@@ -13,7 +13,7 @@ use pando_proto::osd::{
     ReadRequest, ReadResponse, RecordFrame, RecordRequest, WriteRequest, WriteResponse, object_reply, object_request,
     record_reply, record_request,
 };
-use pando_proto::{Error, MAX_MESSAGE_BYTES, MAX_STREAMED_BYTES, Reason, Result};
+use pando_proto::{Error, MAX_MESSAGE_BYTES, MAX_STREAMED_BYTES, Reason, Result, checksum};
 use pando_rpc::bulk::{self, BulkMessage, DATA_CONNECTION_HEADER};
 use pando_rpc::pipe::{Pipe, PipeReplies, pipe};
 use pando_rpc::{Keepalive, Net, queue};
@@ -94,7 +94,9 @@ impl ObjectLink {
         method: &'static str,
         message: BulkMessage,
         bytes: u64,
+        check: impl FnOnce(M) -> Result<M, Status> + Send + 'static,
     ) -> Result<M, Status> {
+        let call = async move |channel, request| bulk::call(channel, method, request).await.and_then(check);
         let mut request = self.stamp.clone().call(Request::new(()))?.map(|()| message);
         let has_failed = self.connection.data_failed_at.lock().is_some_and(|at| at.elapsed() < FALLBACK_TIME);
         if bytes >= MIN_THREADED_BYTES
@@ -103,15 +105,14 @@ impl ObjectLink {
             && let Some(seat) = data.threads.seat()
         {
             request.metadata_mut().insert(DATA_CONNECTION_HEADER, MetadataValue::from_static("1"));
-            let outcome =
-                data.run(seat, &self.connection.address, |channel| bulk::call(channel, method, request)).await;
+            let outcome = data.run(seat, &self.connection.address, |channel| call(channel, request)).await;
             // R22: only the caller may repeat the call, because it counts the attempts.
             if outcome.as_ref().is_err_and(|status| !Error::is_from_peer(status)) {
                 *self.connection.data_failed_at.lock() = Some(Instant::now());
             }
             return outcome;
         }
-        bulk::call(self.connection.channel.clone(), method, request).await
+        call(self.connection.channel.clone(), request).await
     }
 
     pub(crate) async fn write(self, mut request: WriteRequest) -> Result<WriteResponse, Status> {
@@ -123,18 +124,23 @@ impl ObjectLink {
             None => {
                 let data = std::mem::take(&mut request.data);
                 let message = BulkMessage::new(&request, Some((WRITE_DATA_FIELD, data)));
-                Box::pin(self.bulk("/pando.osd.v1.ObjectService/Write", message, bytes)).await
+                Box::pin(self.bulk("/pando.osd.v1.ObjectService/Write", message, bytes, Ok)).await
             }
         }
     }
 
     pub(crate) async fn read(self, request: ReadRequest) -> Result<ReadResponse, Status> {
+        let offset = request.offset;
+        let check = move |response: ReadResponse| {
+            let is_intact = checksum::matches_pages(offset, &response.data, &response.checksums);
+            is_intact.then_some(response).ok_or_else(|| Status::unavailable(checksum::DAMAGE))
+        };
         match self.streamed(request.length, || object_request::Call::Read(request)).await.transpose()? {
-            Some(object_reply::Result::Read(response)) => Ok(response),
+            Some(object_reply::Result::Read(response)) => check(response),
             Some(_) => Err(mismatch().to_tonic()),
             None => {
                 let message = BulkMessage::new(&request, None);
-                Box::pin(self.bulk("/pando.osd.v1.ObjectService/Read", message, request.length)).await
+                Box::pin(self.bulk("/pando.osd.v1.ObjectService/Read", message, request.length, check)).await
             }
         }
     }

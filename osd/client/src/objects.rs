@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::future::Future;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -116,7 +116,11 @@ impl ObjectClient {
     pub async fn write(&self, object: ObjectId, generation: u64, offset: u64, data: Bytes) -> Result<u64> {
         let checksums = checksum::of_pages(offset, &data);
         check_size(data.len() + checksums.len())?;
+        let is_repeated = AtomicBool::new(false);
         let reply = self.mutate(object, generation, |link, mutation| {
+            // R180: an OSD refuses each copy of bytes that have changed here.
+            let has_changed =
+                is_repeated.swap(true, Ordering::Relaxed) && !checksum::matches_pages(offset, &data, &checksums);
             let request = WriteRequest {
                 object: Some(object),
                 mutation: Some(mutation),
@@ -125,7 +129,13 @@ impl ObjectClient {
                 checksums: checksums.clone(),
                 losses_before: self.losses_before,
             };
-            link.write(request)
+            async move {
+                if has_changed {
+                    let text = "the bytes of a write have changed in memory: check the memory of this machine";
+                    return Err(Error::new(Reason::Corrupt, text).to_tonic());
+                }
+                link.write(request).await
+            }
         });
         Ok(reply.await?.size)
     }
@@ -201,11 +211,7 @@ impl ObjectClient {
                 session: self.shared.session.0,
                 losses_before: self.losses_before,
             };
-            async move {
-                let response = link.read(request).await?;
-                let is_intact = checksum::matches_pages(offset, &response.data, &response.checksums);
-                is_intact.then_some(response).ok_or_else(|| Status::unavailable(checksum::DAMAGE))
-            }
+            link.read(request)
         });
         let data = reply.await?.data;
         if data.len() as u64 > length {

@@ -51,7 +51,7 @@ impl DataStream {
     }
 }
 
-/// Encodes a frame without a copy of its large writes.
+/// Encodes a frame without a copy of the large writes that have checksums.
 pub fn encode(frame: ReplicaFrame) -> Encoder {
     let mut encoder = Encoder::default();
     for message in frame.messages {
@@ -73,7 +73,7 @@ fn encode_entry(encoder: &mut Encoder, mut entry: ReplicaEntry) {
     for change in changes {
         encoder.open(ENTRY_CHANGES, change.encoded_len());
         match change.change {
-            Some(Change::Write(mut write)) if write.data.len() >= MIN_SHARED_BYTES => {
+            Some(Change::Write(mut write)) if write.data.len() >= MIN_SHARED_BYTES && !write.checksums.is_empty() => {
                 encoder.open(CHANGE_WRITE, write.encoded_len());
                 let data = std::mem::take(&mut write.data);
                 encoder.fields(&write);

@@ -202,9 +202,8 @@ pub(crate) fn write(map: &ClusterMap, request: WriteRequest) -> Result<Checked> 
     }
     let bytes = request.data.len();
     let WriteRequest { offset, data, checksums, .. } = request;
-    // The message was intact, so the bytes have changed in the writer's memory. A repetition would have them again.
     if !pando_proto::checksum::matches_pages(offset, &data, &checksums) {
-        return Err(Error::new(Reason::Corrupt, pando_proto::checksum::DAMAGE));
+        return Err(Error::new(Reason::Unavailable, pando_proto::checksum::DAMAGE));
     }
     let kind = MutationKind::Write { offset, data, checksums };
     let (pg, map_epoch, mutation) = mutation(map, request.object, request.mutation, kind)?;

@@ -75,7 +75,7 @@ async fn invalid_requests_get_typed_errors() {
             WriteRequest { object: Some(ObjectId { pool: 2, ino: 0, index: 0, vintage: None }), ..good.clone() },
             Reason::InvalidRequest,
         ),
-        (WriteRequest { checksums: pando_proto::checksum::of_pages(0, b"y"), ..good.clone() }, Reason::Corrupt),
+        (WriteRequest { checksums: pando_proto::checksum::of_pages(0, b"y"), ..good.clone() }, Reason::Unavailable),
         (WriteRequest { mutation: None, ..good.clone() }, Reason::InvalidRequest),
         (WriteRequest { offset: u64::MAX, ..good.clone() }, Reason::TooLarge),
         (WriteRequest { offset: 8 << 20, ..good.clone() }, Reason::TooLarge),

@@ -192,6 +192,8 @@ async fn r180_an_osd_stops_instead_of_repeating_a_write_that_has_changed_in_its_
     let body = Some(replica_message::Body::Append(ReplicaEntry { changes, ..ReplicaEntry::default() }));
     let sending = async {
         while osd.failure.get().is_none() {
+            // A full queue breaks the link.
+            (0..1000).for_each(|_| osd.links.send(&osd, OTHER, probe(1, 1)));
             osd.links.send(&osd, OTHER, ReplicaMessage { body: body.clone(), ..probe(1, 1) });
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

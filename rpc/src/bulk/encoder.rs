@@ -1,27 +1,18 @@
 //! A message as a list of parts, of which the large ones share the memory of their fields.
 
 use bytes::{BufMut as _, Bytes};
-use pando_proto::checksum::{self, crc32c_append};
+use pando_proto::checksum::{self, crc32c, crc32c_append};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
 use super::PREFIX_BYTES;
 
-/// The prefix of gRPC and the checksum.
-const LEAD_BYTES: usize = PREFIX_BYTES + checksum::FIELD_BYTES;
-
 /// Writes one message of gRPC. The fields of a message may come in any order.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Encoder {
     /// Each large content, with the bytes before it.
     done: Vec<(Vec<u8>, Bytes)>,
     head: Vec<u8>,
-}
-
-impl Default for Encoder {
-    fn default() -> Self {
-        Self { done: Vec::new(), head: vec![0; LEAD_BYTES] }
-    }
 }
 
 impl Encoder {
@@ -36,7 +27,8 @@ impl Encoder {
         encode_varint(length as u64, &mut self.head);
     }
 
-    /// Adds a field of bytes without a copy.
+    /// Adds a field of bytes without a copy. The checksum of the message leaves it out, so other fields need to have
+    /// the checksums of its pages (R180).
     pub fn large(&mut self, number: u32, content: Bytes) {
         self.open(number, content.len());
         self.done.push((std::mem::take(&mut self.head), content));
@@ -44,15 +36,22 @@ impl Encoder {
 
     /// Returns the parts. None is empty.
     pub fn finish(mut self) -> Vec<Bytes> {
-        self.done.push((self.head, Bytes::new()));
-        let (mut length, mut sum, mut skipped) = (checksum::FIELD_BYTES, 0, LEAD_BYTES);
-        for part in self.done.iter().flat_map(|(head, content)| [&head[..], content]) {
-            let part = &part[std::mem::take(&mut skipped)..];
-            (length, sum) = (length + part.len(), crc32c_append(sum, part));
+        let mut lead = vec![0; PREFIX_BYTES + checksum::FIELD_BYTES];
+        let mut length = checksum::FIELD_BYTES + self.done.len() * checksum::GAP_BYTES;
+        for (head, content) in &self.done {
+            length += head.len() + content.len();
+            lead.extend_from_slice(&checksum::gap_field(length - content.len()..length));
         }
-        let mut lead = &mut self.done[0].0[1..];
-        lead.put_u32(length as u32);
-        lead.put_slice(&checksum::field(sum));
+        length += self.head.len();
+        self.done.push((self.head, Bytes::new()));
+        lead.append(&mut self.done[0].0);
+        let later = self.done.iter().map(|(head, _)| head);
+        let sum =
+            later.fold(crc32c(&lead[PREFIX_BYTES + checksum::FIELD_BYTES..]), |sum, head| crc32c_append(sum, head));
+        let mut blank = &mut lead[1..];
+        blank.put_u32(length as u32);
+        blank.put_slice(&checksum::field(sum));
+        self.done[0].0 = lead;
         let parts = self.done.into_iter().flat_map(|(head, content)| [head.into(), content]);
         parts.filter(|part: &Bytes| !part.is_empty()).collect()
     }

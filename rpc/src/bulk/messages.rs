@@ -4,8 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt as _;
-use pando_proto::MAX_MESSAGE_BYTES;
-use pando_proto::checksum::MessageCheck;
+use pando_proto::{MAX_MESSAGE_BYTES, checksum};
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
@@ -124,9 +123,7 @@ impl Messages {
         }
         self.receive(length).await?.ok_or_else(incomplete)?;
         let message = self.received.split_to(length);
-        let mut check = MessageCheck::default();
-        message.frames.iter().for_each(|frame| check.add(frame));
-        check.finish()?;
+        checksum::verify(message.frames.iter().map(|frame| &frame[..]))?;
         M::decode(message).map(Some).map_err(|error| Status::internal(error.to_string()))
     }
 

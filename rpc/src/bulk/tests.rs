@@ -25,8 +25,9 @@ fn r134_the_large_field_arrives_without_a_copy() {
 
 #[test]
 fn r180_a_changed_answer_counts_as_a_broken_connection() {
-    let head = message(&vec![7; 300].into()).0.remove(0);
-    assert_eq!(receive(vec![head, vec![6; 300].into()], Some(Code::Ok)), Err(Code::Unavailable));
+    let mut wire = message(&vec![7; 300].into()).0.concat();
+    *wire.iter_mut().rfind(|byte| **byte == 9).unwrap() = 8;
+    assert_eq!(receive(vec![wire.into()], Some(Code::Ok)), Err(Code::Unavailable));
 }
 
 #[test]

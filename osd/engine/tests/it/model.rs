@@ -122,7 +122,10 @@ impl Model {
             let to = bytes.len() * 2 / 3;
             let (part, checksums) = engine.read_with_checksums(pg, *object, from as u64, (to - from) as u64).unwrap();
             assert!(part == bytes[from..to], "part {from}..{to} of object {object} differs");
-            assert!(checksums == of_pages(from as u64, &part), "the checksums of {from}..{to} of object {object} differ");
+            assert!(
+                checksums == of_pages(from as u64, &part),
+                "the checksums of {from}..{to} of object {object} differ"
+            );
         }
     }
 }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
+use pando_client::{Cache, CacheOptions, Caller, Ino};
 use pando_local_cluster::process::Daemons;
 use pando_test_support::ports::reserve_port;
 use pando_test_support::wait::within;
@@ -17,8 +18,9 @@ use crate::cluster::processes::connect;
 /// Each file has this text, and then a byte with its number.
 const MARK: &[u8] = b"a bit of this file flips";
 const FLIPPED: &[u8] = b"A bit of this file flips";
-/// An inline body, and writes for each kind of connection to an OSD.
-const SIZES: [usize; 4] = [1000, 70_000, 200_000, 3 << 20];
+/// An inline body, and writes for each kind of connection to an OSD. The last file goes through caches, as of mounts.
+const SIZES: [usize; 5] = [1000, 70_000, 200_000, 3 << 20, 1000];
+const CACHED: usize = 4;
 const FLIPS_PER_WAY: u32 = 2;
 
 /// The flips so far, by the daemon, whether the bytes come from it, and the number of the file.
@@ -89,15 +91,24 @@ async fn r180_a_bit_that_flips_on_the_way_is_neither_stored_nor_returned() {
     daemons.start_mds(0).unwrap();
     within(async {
         let client = connect(daemons.address).await;
-        for number in 0..SIZES.len() {
+        for number in 0..CACHED {
             client.write(format!("/{number}"), content(number)).await.unwrap();
         }
+        let cache = Cache::start(connect(daemons.address).await, CacheOptions::default(), None).await.unwrap();
+        let (file, created) = cache.inode(Ino::ROOT.0, Caller::default()).create(b"cached", 0o644).await.unwrap();
+        file.write(Some(0), content(CACHED).into()).await.unwrap();
+        file.sync().await.unwrap();
+        drop(file);
+        cache.close().await.unwrap();
         // The next process of the rank reads the inline body from an OSD.
         daemons.start_mds(0).unwrap();
         let reader = connect(daemons.address).await;
-        for number in 0..SIZES.len() {
+        for number in 0..CACHED {
             assert!(reader.read(format!("/{number}")).await.unwrap() == content(number), "file {number}");
         }
+        let cache = Cache::start(reader, CacheOptions::default(), None).await.unwrap();
+        let file = cache.inode(created.value.ino(), Caller::default()).open(false, 0).await.unwrap();
+        assert!(file.read_at(0, 2000).await.unwrap() == content(CACHED));
     })
     .await;
     let flips = flips.lock().unwrap().clone();
@@ -106,7 +117,7 @@ async fn r180_a_bit_that_flips_on_the_way_is_neither_stored_nor_returned() {
             flips.keys().filter(|way| way.0.starts_with(kind) && (way.1, way.2) == (is_answer, number)).count()
         };
         assert!(count("osd", false) >= 2 && count("osd", true) >= 1, "file {number}: {flips:?}");
-        assert!(number > 0 || count("mds", false) == 1 && count("mds", true) == 1, "{flips:?}");
+        assert!(SIZES[number as usize] > 1000 || count("mds", false) == 1 && count("mds", true) == 1, "{flips:?}");
     }
     assert!(pando_proto::checksum::damaged_messages() > 0);
     for osd in ["osd-1", "osd-2", "osd-3"].map(|osd| daemons.data_dir(osd)) {
