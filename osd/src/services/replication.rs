@@ -28,14 +28,14 @@ impl ReplicationService for Replication {
         let osd = Arc::clone(&self.0);
         let name = LinkName::of(request.metadata());
         if name.is_some_and(|name| name.to != osd.me) {
-            return Err(Status::unavailable(format!("this address belongs to {} now", osd.me)));
+            return Err(misdirected(&osd));
         }
         if let Some(messages) = bulk::diverted(&mut request) {
             let link = name.and_then(|name| osd.links.find(name)).ok_or_else(|| Status::unavailable("no such link"))?;
             let runtime = Peer::of(&request).data_runtime().await;
             let serving = pando_rpc::spawn_on(&runtime, serve_data(osd, link, messages));
-            let end = serving.into_stream().filter_map(async |_| None::<Result<ReplicaFrame, Status>>);
-            return Ok(Response::new(Box::pin(end)));
+            let no_answers = serving.into_stream().filter_map(async |_| None::<Result<ReplicaFrame, Status>>);
+            return Ok(Response::new(Box::pin(no_answers)));
         }
         let (queue, frames) = links::frames();
         let link = match name {
@@ -73,42 +73,58 @@ impl Link {
 
 async fn serve_first_stream(osd: Arc<Osd>, mut link: Link, mut incoming: Streaming<ReplicaFrame>) {
     let serving = async {
-        // The other side opens a broken link again.
-        loop {
-            let frame = incoming.message().await.ok()??;
-            if let Link::Unnamed(queue) = &link {
-                let first = frame.messages.first().filter(|first| OsdId(first.to) == osd.me)?;
+        while let Some(frame) = incoming.message().await? {
+            if let Link::Unnamed(queue) = &link
+                && let Some(first) = frame.messages.first()
+            {
+                (OsdId(first.to) == osd.me).ok_or_else(|| misdirected(&osd))?;
                 link = Link::Open(osd.links.opened(OsdId(first.from), queue.clone()).await);
             }
-            deliver(&osd, link.open()?, frame).await?;
+            if let Some(link) = link.open() {
+                deliver(&osd, link, frame).await?;
+            }
         }
+        Ok(())
     };
-    let _: Option<Option<()>> = osd.shutdown.run_until_stopped(serving).await;
+    let outcome = osd.shutdown.run_until_stopped(serving).await;
     if let Some(link) = link.open() {
-        osd.links.ended(link).await;
+        end(&osd, link, outcome).await;
     }
 }
 
 async fn serve_data(osd: Arc<Osd>, link: IncomingLink, mut incoming: Messages) {
     let serving = async {
-        loop {
-            deliver(&osd, &link, incoming.next().await.ok()??).await?;
+        while let Some(frame) = incoming.next().await? {
+            deliver(&osd, &link, frame).await?;
         }
+        Ok(())
     };
-    let _: Option<Option<()>> = osd.shutdown.run_until_stopped(serving).await;
-    osd.links.ended(&link).await;
+    let outcome = osd.shutdown.run_until_stopped(serving).await;
+    end(&osd, &link, outcome).await;
 }
 
-/// Gives the messages of a frame to their placement groups. Returns `None` if the link has to end.
-async fn deliver(osd: &Arc<Osd>, link: &IncomingLink, frame: ReplicaFrame) -> Option<()> {
+/// Ends a link after one of its streams. The other OSD opens it again.
+async fn end(osd: &Osd, link: &IncomingLink, outcome: Option<Result<(), Status>>) {
+    if let Some(Err(status)) = outcome {
+        tracing::debug!(from = %link.from, cause = status.message(), "the link from another OSD broke");
+    }
+    osd.links.ended(link).await;
+}
+
+fn misdirected(osd: &Osd) -> Status {
+    Status::unavailable(format!("this address belongs to {} now", osd.me))
+}
+
+/// Gives the messages of a frame to their placement groups. An error ends the link.
+async fn deliver(osd: &Arc<Osd>, link: &IncomingLink, frame: ReplicaFrame) -> Result<(), Status> {
     for message in frame.messages {
         let warn = |error: &_| tracing::warn!(%error, "closing a link, because another OSD sent an invalid message");
-        let envelope = wire::from_proto(message).inspect_err(warn).ok()?;
-        let is_expected =
-            (envelope.from, envelope.to) == (link.from, osd.me) && envelope.message.body.is_from_primary();
-        is_expected.then_some(())?;
-        let _turn = link.lock_if_newest().await?;
+        let envelope = wire::from_proto(message).inspect_err(warn)?;
+        if (envelope.from, envelope.to) != (link.from, osd.me) || !envelope.message.body.is_from_primary() {
+            return Err(misdirected(osd));
+        }
+        let _turn = link.lock_if_newest().await.ok_or_else(|| Status::aborted("a newer link has replaced it"))?;
         osd.deliver(envelope.pg, envelope.from, envelope.message).await;
     }
-    Some(())
+    Ok(())
 }
