@@ -52,3 +52,24 @@ pub(super) fn standby_note(map: &ClusterMap) -> Option<String> {
     }
     Some(format!("no rank is a standby, because one process on {} runs them all: start another pando-mds", info.host))
 }
+
+#[cfg(test)]
+mod tests {
+    use pando_cluster_map::{Osd, RankInfo};
+    use pando_proto::OsdId;
+
+    use super::*;
+
+    #[test]
+    fn r13_ranks_of_one_process_are_no_standbys_in_a_cluster_of_several_hosts() {
+        let has_note = |osds: &[&str], ranks: &[&str]| {
+            let osd = |host: &&str| Osd { host: host.to_string(), ..Osd::default() };
+            let rank = |host: &&str| RankInfo { host: host.to_string(), up: true, ..RankInfo::default() };
+            let osds = (1..).map(OsdId).zip(osds.iter().map(osd)).collect();
+            let ranks = (0..).map(Rank).zip(ranks.iter().map(rank)).collect();
+            standby_note(&ClusterMap { osds, ranks, ..ClusterMap::default() }).is_some()
+        };
+        assert!(has_note(&["a", "b"], &["a", "a"]));
+        assert!(!has_note(&["a", "b"], &["a", "a", "b"]) && !has_note(&["a", "a"], &["a", "a"]));
+    }
+}

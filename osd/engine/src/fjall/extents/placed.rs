@@ -59,7 +59,7 @@ impl PlacedWrite {
     /// Writes data from their first border of a page on. Parts that are among `frames` are written in that form.
     ///
     /// # Errors
-    /// Those of [`Reservations::reserve`], and of the disk. The commit can still write the data itself.
+    /// The disk lacks space or fails, or the bytes have changed in memory. The commit then does the work itself.
     pub(crate) fn new(
         (segments, reservations): (&Segments, &Reservations),
         pg: PgId,
