@@ -65,9 +65,11 @@ impl Cache {
         let RunningRecall { subtree, exclusive, .. } = running;
         let dirty = self.lock().dirty_files_in(exclusive);
         // These two waits end at once if data need space. Only the last wait decides about the recall.
-        if self.write_back(&dirty, Duration::ZERO).await.is_ok() {
+        if self.write_back(&dirty, Duration::ZERO).await.is_ok() && self.lock().may_end_log(running) {
             let _ = self.sync_logs(&[*subtree], Duration::ZERO).await;
         }
+        // R59: the mons learn of the wait, in case the rank is stalled.
+        let _waiting = self.client().session().begin_wait(*subtree);
         self.wait_unless_full(Duration::ZERO, |state| state.progress_of_recall(running)).await
     }
 

@@ -82,6 +82,14 @@ impl CacheState {
         self.change_log(subtree, |log| add(log, batch));
     }
 
+    /// Adds an entry that changes nothing, but needs the lease that covers a file.
+    fn add_request_about(&mut self, subtree: SubtreeId, ino: Ino, add: impl FnOnce(&mut Log, BatchId)) {
+        self.add_entry(subtree, add);
+        if let Some(dir) = self.copy.covering_dir(ino) {
+            self.leases.note_entry(dir, self.last_batch, false);
+        }
+    }
+
     /// Changes a log, and arranges that the entries are sent which are free to go afterwards.
     pub(super) fn change_log(&mut self, subtree: SubtreeId, change: impl FnOnce(&mut Log)) {
         let Some(stream) = self.streams.get_mut(&subtree) else { return };
@@ -127,14 +135,14 @@ impl CacheState {
     pub(super) fn request_placement(&mut self, subtree: SubtreeId, ino: Ino, size_before: u64) {
         if self.is_in_objects(ino) {
             let kept_bytes = self.copy.inode(ino).map_or(0, |inode| inode.size.min(size_before));
-            self.add_entry(subtree, |log, batch| log.request_placement(batch, ino, kept_bytes));
+            self.add_request_about(subtree, ino, |log, batch| log.request_placement(batch, ino, kept_bytes));
         }
     }
 
     /// Asks the rank for a signed token to write a file, if the session needs one (R76). A barrier may wait for the write.
     pub fn request_write_token(&mut self, subtree: SubtreeId, ino: Ino) {
         if self.needs_signed_tokens(subtree) && !self.awaits_placement(subtree, ino) {
-            self.add_entry(subtree, |log, batch| log.repeat_placement_request(batch, ino));
+            self.add_request_about(subtree, ino, |log, batch| log.repeat_placement_request(batch, ino));
             self.send_log(subtree);
         }
     }
@@ -175,7 +183,7 @@ impl CacheState {
                 self.copy.set_layout(ino, &placement);
             } else if self.is_in_objects(ino) {
                 // The acknowledgement has no answer to this request, for example because it was lost with a stream.
-                self.add_entry(subtree, |log, batch| log.repeat_placement_request(batch, ino));
+                self.add_request_about(subtree, ino, |log, batch| log.repeat_placement_request(batch, ino));
             }
         }
     }

@@ -64,10 +64,16 @@ impl CacheState {
         self.begin_recall(subtree, recall)
     }
 
+    /// Returns true if the rank may close the log after a recall. Otherwise the later entries need only other leases, and
+    /// the recall does not wait for them (R39).
+    pub fn may_end_log(&self, running: &RunningRecall) -> bool {
+        running.recall.ends_all || self.leases.exclusive_count(running.subtree) <= self.leases.recalled_count()
+    }
+
     /// Sends the log, and returns the progress of the changes under the exclusive leases of a recall.
     pub fn progress_of_recall(&mut self, running: &RunningRecall) -> Progress {
         self.send_log(running.subtree);
-        // R61: if data wait for space, only the changes in these directories count. They may include later deletes.
+        // R61: the changes in these directories may include later deletes.
         let progress = self.progress_in(running.subtree, !self.has_unstored_changes(&running.exclusive));
         // A rank of release 0.6 would discard the log of a client that declines, so the recall waits for space instead.
         let may_decline = running.recall.is_optional

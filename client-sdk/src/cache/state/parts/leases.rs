@@ -245,6 +245,11 @@ impl Leases {
         self.recalls.contains_key(&dir)
     }
 
+    /// Returns the number of directories that are being recalled, in all subtrees.
+    pub fn recalled_count(&self) -> usize {
+        self.recalls.len()
+    }
+
     /// Takes back the end of the reads under a lease, unless a recall still needs it.
     pub fn resume_reads(&mut self, dir: Ino) {
         if !self.is_recalled(dir)

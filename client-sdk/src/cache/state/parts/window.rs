@@ -1,6 +1,6 @@
 //! Number of entries of a log that may wait for the rank (R71).
 //!
-//! A recall waits for the whole log. So the log is kept as short as what the rank makes durable in about a second, or
+//! A recall may have to wait for the whole log. So the log is kept as short as what the rank makes durable in about a second, or
 //! in an eighth of that while the rank asks for short logs.
 
 use std::ops::Range;

@@ -264,6 +264,27 @@ fn s23_unsent_changes_become_durable_on_full_disks() {
 
 #[test]
 #[ignore = "slow: .ci/run runs it"]
+fn r39_a_recall_does_not_wait_for_later_changes_in_other_directories() {
+    scenario(async |world @ World { a, b, .. }| {
+        tokio::join!(lease_exclusively(a, D), lease_exclusively(a, T));
+        join_all(OSDS.map(|osd| world.inject_between(Fault::Hold, "a", osd))).await;
+        ok(a, Put("/s/d/early", "first")).await;
+        // R41: the marker waits in the log until the large file is in objects.
+        ok(a, Put("/s/t/large", &large("a"))).await;
+        ok(a, Put("/s/t/marker", "done")).await;
+        takes(..SECOND, async {
+            assert_eq!(ok(b, Get("/s/d/early")).await, "first");
+            ok(b, Put("/s/d/of-b", "second")).await;
+        })
+        .await;
+        join_all(OSDS.map(|osd| world.inject_between(Fault::Release, "a", osd))).await;
+        assert_eq!(ok(b, Get("/s/t/marker")).await, "done");
+        assert!(ok(b, Get("/s/t/large")).await == large("a"));
+    });
+}
+
+#[test]
+#[ignore = "slow: .ci/run runs it"]
 fn r71_changes_wait_for_a_rank_that_has_not_shown_its_speed() {
     scenario(async |world @ World { a, .. }| {
         lease_exclusively(a, T).await;
