@@ -42,7 +42,7 @@ fn r144_copies_with_and_without_compression_are_equal_and_repair_each_other() {
         pando setting set compression off
         kill -KILL $packed; wait $packed || true; start_osd packed a; wait_for pando health
         shows '"repaired_copies":0' --json scrub start --wait
-        printf rot | dd of=packed/extents/00000000 bs=1 seek=5000 conv=notrunc
+        printf rot | dd of=packed/extents/400000000 bs=1 seek=5000 conv=notrunc
         shows '"repaired_copies":1' --json scrub start --wait
         has_tree /tree; has_tree /tree/.snapshots/first; pando fsck"#);
 }

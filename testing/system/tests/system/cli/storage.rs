@@ -24,10 +24,12 @@ fn assert_whole(up: &Up, word: &str) {
     assert!(stdout(&pando(&up.mons, &["cat", &format!("/{word}")])) == content(word), "{word}");
 }
 
-/// Returns the first segment file of each OSD.
+/// Returns the first segment file for large writes of each OSD.
 fn segments(data: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path().join("extents/00000000"));
-    paths.filter(|path| path.exists()).collect()
+    let paths = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path().join("extents/400000000"));
+    let segments = Vec::from_iter(paths.filter(|path| path.exists()));
+    assert!(!segments.is_empty());
+    segments
 }
 
 /// Changes 170 bytes of a file's content on one disk.
