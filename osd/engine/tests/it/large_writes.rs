@@ -1,11 +1,11 @@
 //! Large writes that reach the disk before their commit (R181).
 
+use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use pando_osd_engine::{self as engine, Change, Engine, EngineKind, Prepared, Transaction};
 use pando_rpc::buffer::Buffer;
 use pando_test_support::disk::SmallDisk;
-use pando_test_support::snapshot::copy;
 use pando_test_support::wait::wait_until;
 
 use crate::corruption::files;
@@ -113,21 +113,22 @@ fn i9_dropped_replaced_and_unneeded_pages_return_without_a_restart() {
 
 #[test]
 fn i1_committed_pages_survive_a_power_cut_and_the_others_are_freed() {
-    let Some(disk) = SmallDisk::mount_kind("ext4", 64) else { return };
     // On one file system, a sync of the log may write the journal, and so hide that the pages were not synced.
-    let mut store = Store::new(EngineKind::Fjall);
-    let extents = store.path().join("extents");
-    std::os::unix::fs::symlink(disk.path(), &extents).unwrap();
-    let engine = &**store.engine();
-    commit(engine, &prepare(engine, 0));
-    let writes = [1, 2, 3].map(|index| prepare(engine, index));
-    commit(engine, &writes[1]);
+    let [Some(disk), Some(pages)] = [(); 2].map(|()| SmallDisk::mount_kind("ext4", 64)) else { return };
+    let open = |disk: &SmallDisk| engine::open(EngineKind::Fjall, disk.path(), &options()).unwrap();
+    let (engine, _directory) = open(&disk);
+    symlink(pages.path(), disk.path().join("extents")).unwrap();
+    commit(&*engine, &prepare(&*engine, 0));
+    let writes = [1, 2, 3].map(|index| prepare(&*engine, index));
+    commit(&*engine, &writes[1]);
 
-    std::fs::remove_file(&extents).unwrap();
-    copy(disk.after_power_cut().path(), &extents);
-    store.crash();
-    check(&**store.engine(), &[0, 2]);
-    check_space(&mut store, 2 * MIB);
+    let (after, pages_after) = (disk.after_power_cut(), pages.after_power_cut());
+    std::fs::remove_file(after.path().join("extents")).unwrap();
+    symlink(pages_after.path(), after.path().join("extents")).unwrap();
+    open(&after).0.commit(&[transaction(vec![put(b"any", b"commit")])]).unwrap();
+    let (engine, _directory) = open(&after);
+    check(&*engine, &[0, 2]);
+    wait_for_space(after.path(), 2 * MIB);
 }
 
 #[test]
