@@ -9,7 +9,8 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use crc_fast::{CrcAlgorithm, Digest};
+// `crc-fast` reads four parts of a page side by side. Without AVX-512, that takes 1.7 times as long for pages.
+pub use crc32c::{crc32c, crc32c_append};
 use tonic::Status;
 
 /// The key of field 2047, which has 32 bits.
@@ -26,21 +27,6 @@ pub const DAMAGE: &str = "bytes have changed on their way: check the network and
 pub const PAGE_BYTES: usize = 4096;
 
 static DAMAGED_MESSAGES: AtomicU64 = AtomicU64::new(0);
-
-/// Returns the CRC32C of some bytes.
-pub fn crc32c(bytes: &[u8]) -> u32 {
-    crc_fast::crc32_iscsi(bytes)
-}
-
-/// Returns the CRC32C of bytes that follow others with the checksum `before`.
-pub fn crc32c_append(before: u32, bytes: &[u8]) -> u32 {
-    if before == 0 {
-        return crc32c(bytes);
-    }
-    let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!before));
-    digest.update(bytes);
-    digest.finalize() as u32
-}
 
 /// Cuts bytes at this offset of an object at the borders of its pages.
 pub fn pages(offset: u64, data: &[u8]) -> impl Iterator<Item = &[u8]> {
