@@ -41,6 +41,7 @@ impl Pool {
 }
 
 /// Bytes that may still be those of an earlier use, so their user has to write all of them.
+#[derive(Default)]
 pub struct Buffer {
     memory: Vec<u8>,
     start: usize,
@@ -69,6 +70,22 @@ impl Buffer {
         let mut buffer = Self::aligned(bytes.len());
         buffer.copy_from_slice(bytes);
         buffer.freeze()
+    }
+
+    /// Appends bytes. Once the buffer is large, its memory comes from the pool, and doubles when it is used up.
+    pub fn extend_from_slice(&mut self, bytes: &[u8]) {
+        let (old_length, length) = (self.length, self.length + bytes.len());
+        if length < LARGE_BYTES && !self.is_pooled() {
+            self.memory.extend_from_slice(bytes);
+        } else {
+            if self.start + length > self.memory.len() {
+                let mut larger = Self::aligned(length.next_power_of_two());
+                larger[..old_length].copy_from_slice(self);
+                *self = larger;
+            }
+            self.memory[self.start..][old_length..length].copy_from_slice(bytes);
+        }
+        self.length = length;
     }
 
     /// Ends the writing.
@@ -128,6 +145,18 @@ mod tests {
             assert_eq!(Buffer::new(length).freeze().len(), length);
         }
         assert!(is_aligned(&Buffer::aligned(ALIGNMENT)));
+    }
+
+    #[test]
+    fn r134_a_buffer_keeps_its_bytes_while_it_grows() {
+        let mut buffer = Buffer::default();
+        let mut expected = Vec::new();
+        for (value, length) in [3, 0, LARGE_BYTES - 4, 1, 1, LARGE_BYTES - 1, 5 * LARGE_BYTES].into_iter().enumerate() {
+            buffer.extend_from_slice(&vec![value as u8; length]);
+            expected.resize(expected.len() + length, value as u8);
+            assert!(buffer[..] == expected[..] && buffer.is_pooled() == (expected.len() >= LARGE_BYTES), "{value}");
+        }
+        assert!(buffer.freeze() == expected);
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use pando_rpc::buffer::Buffer;
 
 /// A write of this size is worth a request of its own.
 const MIN_SHARED_BYTES: usize = 1 << 20;
@@ -12,7 +13,7 @@ const PAGE_BYTES: u64 = 4096;
 
 /// The bytes of one range.
 enum Extent {
-    Copied(Vec<u8>),
+    Copied(Buffer),
     /// The data of one large write, as its caller has passed them.
     Shared(Bytes),
 }
@@ -29,10 +30,21 @@ impl std::ops::Deref for Extent {
 }
 
 impl Extent {
-    fn convert<T: From<Vec<u8>> + From<Bytes>>(self) -> T {
+    fn thaw(self) -> Buffer {
         match self {
-            Self::Copied(bytes) => bytes.into(),
-            Self::Shared(bytes) => bytes.into(),
+            Self::Copied(buffer) => buffer,
+            Self::Shared(bytes) => {
+                let mut buffer = Buffer::default();
+                buffer.extend_from_slice(&bytes);
+                buffer
+            }
+        }
+    }
+
+    fn freeze(self) -> Bytes {
+        match self {
+            Self::Copied(buffer) => buffer.freeze(),
+            Self::Shared(bytes) => bytes,
         }
     }
 }
@@ -51,7 +63,7 @@ impl Extents {
         let before =
             self.0.range(..=offset).next_back().filter(|(start, bytes)| **start + bytes.len() as u64 >= offset);
         let start = before.map_or(offset, |(start, _)| *start);
-        let mut bytes: Vec<u8> = self.0.remove(&start).map(Extent::convert).unwrap_or_default();
+        let mut bytes = self.0.remove(&start).map(Extent::thaw).unwrap_or_default();
         // The data overwrite the bytes that the range has from `offset` on, and the rest is appended.
         let at = (offset - start) as usize;
         let overlap = data.len().min(bytes.len() - at);
@@ -85,13 +97,13 @@ impl Extents {
     pub fn within(&self, range: Range<u64>) -> impl Iterator<Item = (u64, Bytes)> {
         self.0.range(..range.end).rev().map_while(move |(start, bytes)| {
             let part = overlap(*start, bytes.len(), &range)?;
-            Some((start + part.start as u64, Bytes::copy_from_slice(&bytes[part])))
+            Some((start + part.start as u64, Buffer::copy_of(&bytes[part])))
         })
     }
 
     /// Returns all ranges in order.
     pub fn into_parts(self) -> Vec<(u64, Bytes)> {
-        self.0.into_iter().map(|(start, bytes)| (start, bytes.convert())).collect()
+        self.0.into_iter().map(|(start, bytes)| (start, bytes.freeze())).collect()
     }
 }
 

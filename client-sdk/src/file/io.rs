@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, Bytes, BytesMut};
 use pando_proto::Errno;
 use pando_proto::mds::{GetXattrRequest, ListXattrRequest, RemoveXattrRequest, SetXattrRequest};
+use pando_rpc::buffer::Buffer;
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite, ReadBuf};
 
 use super::OpenFile;
@@ -47,7 +48,7 @@ pub struct File {
     /// The read that is under way.
     reading: Option<SyncFuture<Bytes>>,
     /// Data that were written through the traits, and not sent yet. They end at `position`.
-    write_buffer: BytesMut,
+    write_buffer: Buffer,
     /// The write that is under way. It returns the end of the written range.
     writing: Option<SyncFuture<u64>>,
     /// The seek that is under way.
@@ -78,7 +79,7 @@ impl File {
             position: 0,
             read_ahead: Bytes::new(),
             reading: None,
-            write_buffer: BytesMut::new(),
+            write_buffer: Buffer::default(),
             writing: None,
             seeking: None,
         }
@@ -106,7 +107,7 @@ impl File {
     ///
     /// Errors: EBADF if the file is not open to write, EFBIG, ENOSPC.
     pub async fn write_at(&self, offset: u64, data: impl AsRef<[u8]>) -> Result<()> {
-        self.write_bytes_at(offset, Bytes::copy_from_slice(data.as_ref())).await
+        self.write_bytes_at(offset, Buffer::copy_of(data.as_ref())).await
     }
 
     /// Writes like [`write_at`](Self::write_at), without a copy of the data.
@@ -121,7 +122,7 @@ impl File {
     ///
     /// Errors: as [`write_at`](Self::write_at).
     pub async fn append_at_end(&self, data: impl AsRef<[u8]>) -> Result<u64> {
-        self.open.append_at_end(Bytes::copy_from_slice(data.as_ref())).await
+        self.open.append_at_end(Buffer::copy_of(data.as_ref())).await
     }
 
     /// Returns the first offset from `offset` on that may contain data, as `SEEK_DATA` of lseek(2). Each existing
@@ -307,7 +308,7 @@ impl File {
 
     /// Sends the content of the write buffer. With `closes`, the write also closes the file.
     fn start_writing(&mut self, closes: bool) {
-        let data = self.write_buffer.split().freeze();
+        let data = std::mem::take(&mut self.write_buffer).freeze();
         let open = Arc::clone(&self.open);
         let start = self.position - data.len() as u64;
         self.writing = Some(if self.append {

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use pando_osd_client::ObjectClient;
 use pando_proto::mds::{DataHome, Placement};
 use pando_proto::osd::{ObjectId, ObjectToken, TrimKind};
 use pando_proto::{Ino, PgId, PoolId, Reason};
+use pando_rpc::buffer::Buffer;
 use pando_rpc::waiting_for;
 use parking_lot::Mutex;
 
@@ -72,15 +73,15 @@ impl<'a> FileObjects<'a> {
             if data.len() as u64 == length {
                 return Ok(data);
             }
-            return Ok(padded(&data, length).freeze());
+            let mut whole = Buffer::new(length as usize);
+            fill(&mut whole, &data);
+            return Ok(whole.freeze());
         }
-        let mut whole = padded(&[], length);
+        let mut whole = Buffer::new(length as usize);
         let reads = pieces(offset, length, self.placement.object_size).map(|piece| self.read_piece(piece));
         let mut reading = futures_util::stream::iter(reads).buffer_unordered(MAX_PARALLEL_REQUESTS);
         while let Some((piece, data)) = reading.try_next().await? {
-            let at = piece.at as usize;
-            // `ObjectClient` has checked that `data` is not longer than the piece.
-            whole[at..at + data.len()].copy_from_slice(&data);
+            fill(&mut whole[piece.at as usize..][..piece.length as usize], &data);
         }
         Ok(whole.freeze())
     }
@@ -229,9 +230,9 @@ pub(crate) fn stale_generation() -> Error {
         .into()
 }
 
-/// Copies data into a buffer of `length` bytes, and fills the rest with zeros.
-fn padded(data: &[u8], length: u64) -> BytesMut {
-    let mut whole = BytesMut::zeroed(length as usize);
-    whole[..data.len()].copy_from_slice(data);
-    whole
+/// Copies the data of a piece to its place, and fills the rest with zeros. `ObjectClient` has checked that they fit.
+fn fill(place: &mut [u8], data: &[u8]) {
+    let (stored, hole) = place.split_at_mut(data.len());
+    stored.copy_from_slice(data);
+    hole.fill(0);
 }

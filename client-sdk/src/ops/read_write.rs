@@ -10,6 +10,7 @@ use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Answer;
 use pando_proto::mds::{ContentId, OpenFlag, Placement, ReadFileRequest, ReadFileResponse, WriteFileRequest};
 use pando_proto::{Errno, Reason};
+use pando_rpc::buffer::Buffer;
 
 use crate::client::{call, request, wrong_answer};
 use crate::file::{FILE_MODE, FileObjects, OpenFile, OpenOptions, PlacementSource, check_placement, stale_generation};
@@ -250,7 +251,7 @@ impl Client {
     ///
     /// Errors: ENOENT if the directory is missing, EISDIR, EACCES, ENOSPC.
     pub async fn write(&self, path: impl AsRef<Path>, contents: impl AsRef<[u8]>) -> Result<()> {
-        self.write_bytes(path, Bytes::copy_from_slice(contents.as_ref())).await.map(|_| ())
+        self.write_bytes(path, Buffer::copy_of(contents.as_ref())).await.map(|_| ())
     }
 
     /// Writes like [`write`](Self::write), without a copy of the data.
@@ -338,7 +339,7 @@ impl Client {
     /// Errors: as [`write`](Self::write).
     pub async fn append(&self, path: impl AsRef<Path>, contents: impl AsRef<[u8]>) -> Result<u64> {
         let path = path::check(path.as_ref())?;
-        let contents = Bytes::copy_from_slice(contents.as_ref());
+        let contents = Buffer::copy_of(contents.as_ref());
         let mut options = OpenOptions::new();
         options.append(true).create(true);
         let file = OpenFile::open(self, &path, &options).await?;

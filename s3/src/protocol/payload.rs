@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base64_simd::STANDARD as BASE64;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::HeaderMap;
 use pando_client::Digest;
@@ -109,15 +109,16 @@ impl<'a> Payload<'a> {
         for start in (0..self.length).step_by(WRITE_PIECE_BYTES as usize) {
             let length = WRITE_PIECE_BYTES.min(self.length - start) as usize;
             let reserved = memory.reserve(length as u64).await?;
-            let mut piece = BytesMut::with_capacity(length);
+            let mut piece = pando_rpc::buffer::Buffer::new(length);
             let filling = async {
-                while piece.len() < length {
-                    let data = Some(self.next(length - piece.len()).await?)
-                        .filter(|it| !it.is_empty())
-                        .ok_or_else(wrong_length)?;
+                let mut filled = 0;
+                while filled < length {
+                    let data =
+                        Some(self.next(length - filled).await?).filter(|it| !it.is_empty()).ok_or_else(wrong_length)?;
                     md5.update(&data);
                     summer.update(&data);
-                    piece.extend_from_slice(&data);
+                    piece[filled..][..data.len()].copy_from_slice(&data);
+                    filled += data.len();
                 }
                 Result::<()>::Ok(())
             };

@@ -79,7 +79,7 @@ impl DataSource<Failure> for LocalFile {
 }
 
 fn read_range(file: &File, mut offset: u64, length: usize) -> std::io::Result<Bytes> {
-    let mut data = vec![0; length];
+    let mut data = pando_rpc::buffer::Buffer::new(length);
     let mut filled = 0;
     while filled < length {
         match file.read_at(&mut data[filled..], offset) {
@@ -89,8 +89,7 @@ fn read_range(file: &File, mut offset: u64, length: usize) -> std::io::Result<By
             Err(error) => return Err(error),
         }
     }
-    data.truncate(filled);
-    Ok(data.into())
+    Ok(data.freeze().slice(..filled))
 }
 
 /// Content for a file in the cluster.
