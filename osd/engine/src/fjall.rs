@@ -46,14 +46,14 @@ use pando_proto::PgId;
 
 pub use self::extents::PAGE_BYTES;
 pub(crate) use self::extents::PlacedWrite;
-use self::extents::{Allocator, PageChanges, PagedView, Reservations, Segments, WithBodies};
+use self::extents::{Allocator, PageChanges, PagedView, PlacedWrites, Reservations, Segments, WithBodies};
 use self::flusher::{BufferedTree, Flusher};
 use self::log::{MAX_FILE_BYTES, WriteAheadLog};
 use self::pending::{MergedValues, Pending};
 pub use self::tree::Tree;
 use self::writer::CommitWriter;
 use super::format::{self, Space};
-use super::stage::stage;
+use super::stage::stage_except;
 use super::view::KvView;
 use super::{
     Breakdown, Compression, DirectoryError, Engine, EngineError, EngineOptions, ObjectKey, Prepared, ReadScope,
@@ -193,9 +193,10 @@ impl Engine for FjallEngine {
         let pending = self.buffered.pending();
         let values = KvView(MergedValues::new(&self.buffered.tree, &pending));
         let view = self.paged(&values);
-        let mut staged = stage(&view, transactions)?;
-        let mut pages = PageChanges::new(&view, std::mem::take(&mut staged.blocks))?;
-        let settlement = pages.use_placed(&self.buffered.reservations, prepared)?;
+        let placed = PlacedWrites::new(&self.buffered.reservations, prepared, transactions, self.has_blocks)?;
+        let mut staged = stage_except(&view, transactions, |data| placed.is_undisturbed(data))?;
+        let mut pages = PageChanges::new(&view, std::mem::take(&mut staged.blocks), &placed)?;
+        let settlement = pages.use_placed(&self.buffered.reservations, &placed)?;
         pages.use_frames(prepared.iter().flat_map(|prepared| &prepared.frames));
         let spare_bytes = std::cell::LazyCell::new(|| self.buffered.tree.spare_bytes());
         pages.trim_frames(&view, |bytes| bytes + DISSOLVING_MARGIN_BYTES <= *spare_bytes);

@@ -43,13 +43,28 @@ impl Staged {
 
 /// Computes the effect of `transactions` on `view`.
 pub(crate) fn stage(view: &impl View, transactions: &[Transaction]) -> Result<Staged> {
+    stage_except(view, transactions, |_| false)
+}
+
+/// Computes the same, but leaves out the blocks of the writes whose data `is_stored` accepts. These have to cover whole
+/// blocks that no other change touches.
+pub(crate) fn stage_except(
+    view: &impl View,
+    transactions: &[Transaction],
+    is_stored: impl Fn(&Bytes) -> bool,
+) -> Result<Staged> {
     for transaction in transactions {
         transaction.check()?;
     }
     let mut stage = Stager { view, out: Staged::default(), later_records: Vec::new() };
     for transaction in transactions {
         for change in &transaction.changes {
-            stage.apply(transaction.pg, change)?;
+            match change {
+                Change::Write { object, offset, data, .. } if is_stored(data) => {
+                    stage.extend(transaction.pg, *object, offset + data.len() as u64)?;
+                }
+                _ => stage.apply(transaction.pg, change)?,
+            }
         }
     }
     stage.sort_records();
@@ -207,6 +222,12 @@ impl<V: View> Stager<'_, V> {
             Some(staged) => Ok(staged.take()),
             None => self.view.block(pg, object, block),
         }
+    }
+
+    fn extend(&mut self, pg: PgId, object: ObjectKey, size: u64) -> Result<()> {
+        let header = self.header(pg, object)?.unwrap_or_default();
+        self.set_header(pg, object, ObjectHeader { size: header.size.max(size), ..header });
+        Ok(())
     }
 
     fn write(&mut self, pg: PgId, object: ObjectKey, offset: u64, data: &Bytes) -> Result<()> {

@@ -34,7 +34,7 @@ pub(super) use allocator::Allocator;
 pub(super) use bodies::{BodyPlan, WithBodies, changes_body, whole_body};
 pub(super) use evacuation::Evacuation;
 pub(super) use keys::{is_logged_page, ranges_of};
-pub(crate) use placed::PlacedWrite;
+pub(crate) use placed::{PlacedWrite, PlacedWrites};
 pub(super) use plan::{PageChanges, PagePlan};
 pub(super) use reclaim::{FreedPages, reclaim};
 pub(super) use reservations::Reservations;

@@ -112,6 +112,40 @@ fn i9_dropped_replaced_and_unneeded_pages_return_without_a_restart() {
 }
 
 #[test]
+fn r181_each_change_of_the_same_commit_reaches_the_pages_of_a_large_write() {
+    let large = |offset| Change::write(object(0), offset, Buffer::copy_of(&random_bytes(offset, MIB)));
+    let others = [
+        write(object(0), MIB - 1, b"across the end"),
+        write(object(0), MIB, b"behind the end"),
+        large(MIB / 2),
+        large(MIB),
+        Change::Zero { object: object(0), offset: 100, length: 20_000 },
+        Change::Truncate { object: object(0), size: 5000 },
+        Change::SetHeader { object: object(0), generation: 1, deleted: true, sessions_before: Default::default() },
+        Change::Forget { object: object(0) },
+    ];
+    let (store, expected) = (Store::new(EngineKind::Fjall), Store::new(EngineKind::Memory));
+    for changes in others.into_iter().flat_map(|other| [[large(0), other.clone()], [other, large(0)]]) {
+        let state = |store: &Store| {
+            store.commit(vec![Change::Forget { object: object(0) }, write(object(0), 9000, b"earlier")]);
+            store.commit(changes.to_vec());
+            (store.engine().header(PG, object(0)), store.engine().read(PG, object(0), 0, u64::MAX))
+        };
+        assert!(state(&store) == state(&expected));
+    }
+}
+
+#[test]
+fn r181_two_writes_may_share_their_bytes() {
+    let store = Store::new(EngineKind::Fjall);
+    let data = Buffer::copy_of(&random_bytes(0, MIB));
+    let [first, second] = [0, 1].map(|index| transaction(vec![Change::write(object(index), 0, data.clone())]));
+    let prepared = store.engine().prepare(&first);
+    store.engine().commit_prepared(&[first, second], &[&prepared]).unwrap();
+    assert!([0, 1].iter().all(|index| store.engine().read(PG, object(*index), 0, MIB).unwrap() == data));
+}
+
+#[test]
 fn i1_committed_pages_survive_a_power_cut_and_the_others_are_freed() {
     // On one file system, a sync of the log may write the journal, and so hide that the pages were not synced.
     let [Some(disk), Some(pages)] = [(); 2].map(|()| SmallDisk::mount_kind("ext4", 64)) else { return };

@@ -18,8 +18,8 @@ enum Step {
     Commit(Vec<Transaction>),
     /// The transaction waits with its prepared pages, also beyond a restart.
     Prepare(Transaction),
-    /// One of the waiting transactions is committed, or else dropped.
-    Finish(usize, bool),
+    /// Some of the waiting transactions are committed together, or else dropped.
+    Finish(Vec<usize>, bool),
     Reopen,
     Crash,
     SwitchCompression,
@@ -77,15 +77,19 @@ fn transaction() -> impl Strategy<Value = Transaction> {
         .prop_map(|((pool, index), changes)| Transaction { pg: PgId { pool: PoolId(pool), index }, changes })
 }
 
-/// Returns a transaction with a write that can be prepared, and perhaps with later changes.
+/// Returns a transaction with a write that can be prepared, and perhaps with other changes around it.
 fn large_transaction() -> impl Strategy<Value = Transaction> {
     let length = prop_oneof![Just(256 << 10), 256usize << 10..400 << 10];
-    (transaction(), 0..3usize, object(), position(), length, 0..3usize).prop_map(
-        |(mut transaction, later, object, offset, length, seed)| {
+    let offset = prop_oneof![position(), (0..140u64).prop_map(|page| page * 4096)];
+    (transaction(), (0..3usize, 0..3usize), object(), offset, length, 0..3usize).prop_map(
+        |(mut transaction, (others, place), object, offset, length, seed)| {
             let bytes = if seed == 0 { noise(7, length) } else { half_noise(seed, length) };
-            transaction.changes.truncate(later);
+            transaction.changes.truncate(others);
             let checksums = pando_proto::checksum::of_pages(offset, &bytes);
-            transaction.changes.insert(0, Change::Write { object, offset, data: Buffer::copy_of(&bytes), checksums });
+            let place = place.min(transaction.changes.len());
+            transaction
+                .changes
+                .insert(place, Change::Write { object, offset, data: Buffer::copy_of(&bytes), checksums });
             transaction
         },
     )
@@ -95,8 +99,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     vec(
         prop_oneof![
             4 => vec(transaction(), 1..4).prop_map(Step::Commit),
-            2 => large_transaction().prop_map(Step::Prepare),
-            2 => (any::<usize>(), prop::bool::weighted(0.8)).prop_map(|(pick, is_kept)| Step::Finish(pick, is_kept)),
+            4 => large_transaction().prop_map(Step::Prepare),
+            2 => (vec(any::<usize>(), 1..4), prop::bool::weighted(0.8)).prop_map(|(picks, is_kept)| Step::Finish(picks, is_kept)),
             1 => Just(Step::Reopen),
             1 => Just(Step::Crash),
             2 => Just(Step::SwitchCompression),
@@ -129,11 +133,12 @@ fn run_from(mut store: Store, mut model: Model, steps: Vec<Step>) {
         match step {
             Step::Prepare(transaction) => waiting.push((store.engine().prepare(&transaction), transaction)),
             Step::Finish(..) if waiting.is_empty() => continue,
-            Step::Finish(pick, is_kept) => {
-                let (prepared, transaction) = waiting.remove(pick % waiting.len());
+            Step::Finish(picks, is_kept) => {
+                let take = |pick: usize| Some(waiting.remove(pick.checked_rem(waiting.len())?));
+                let (prepared, transactions): (Vec<_>, Vec<_>) = picks.into_iter().filter_map(take).unzip();
                 if is_kept {
-                    model.apply(&transaction);
-                    store.engine().commit_prepared(&[transaction], &[&prepared]).unwrap();
+                    transactions.iter().for_each(|transaction| model.apply(transaction));
+                    store.engine().commit_prepared(&transactions, &Vec::from_iter(&prepared)).unwrap();
                 }
             }
             Step::Commit(transactions) => {

@@ -14,7 +14,7 @@ use super::segments::push_range;
 use super::{PAGE_BYTES, PageChanges, SPAN_PAGES, Segments};
 use crate::compression::{PackedPages, split_into_frames};
 use crate::prepared::{Write, changed_in_memory};
-use crate::{ObjectKey, Prepared, Result};
+use crate::{Change, ObjectKey, Prepared, Result, Transaction};
 
 /// Up to 16 pages of a write, within one span.
 #[derive(Debug)]
@@ -48,6 +48,7 @@ impl Piece {
 pub struct PlacedWrite {
     pg: PgId,
     object: ObjectKey,
+    offset: u64,
     data: Bytes,
     pieces: Vec<Piece>,
     reservation: Reservation,
@@ -93,12 +94,90 @@ impl PlacedWrite {
         let stored =
             if is_ready && pieces.iter().all(|it| it.frame.is_none()) { data.clone() } else { join(&pieces, pages) };
         let files = segments.write_directly(reservation.addresses.start, &stored)?;
-        Ok(Self { pg, object, data: data.clone(), pieces, reservation, files })
+        Ok(Self { pg, object, offset, data: data.clone(), pieces, reservation, files })
     }
 
     /// Returns true if this is the write of these very bytes.
     pub(crate) fn is_of(&self, data: &[u8]) -> bool {
         std::ptr::eq(&self.data[..], data)
+    }
+
+    /// Returns true if the write consists of whole plain pages, and no other change of these transactions can touch them.
+    fn is_undisturbed_by(&self, transactions: &[Transaction]) -> bool {
+        let end = self.offset + self.data.len() as u64;
+        let is_plain = self.pieces.iter().all(|piece| piece.frame.is_none());
+        if !is_plain || ![self.offset, end].iter().all(|at| at.is_multiple_of(PAGE_BYTES as u64)) {
+            return false;
+        }
+        let touches = |pg: PgId, change: &Change| {
+            let is_own = |object: &ObjectKey| (pg, *object) == (self.pg, self.object);
+            match change {
+                // Staging knows a write by its data, which another one may share.
+                Change::Write { object, offset, data, .. } => {
+                    self.is_of(data) || is_own(object) && *offset < end && self.offset < offset + data.len() as u64
+                }
+                Change::SetHeader { object, deleted, .. } => *deleted && is_own(object),
+                Change::Zero { object, .. } | Change::Truncate { object, .. } | Change::Forget { object } => {
+                    is_own(object)
+                }
+                Change::Put { .. } | Change::Delete { .. } | Change::DeleteRange { .. } => false,
+            }
+        };
+        transactions.iter().flat_map(|it| it.changes.iter().filter(|change| touches(it.pg, change))).count() == 1
+    }
+}
+
+/// The placed writes that one commit may name.
+pub struct PlacedWrites<'p> {
+    /// The pages of these go straight into their rows, so the commit spends hardly any time on each.
+    undisturbed: Vec<&'p PlacedWrite>,
+    /// The pages of these are staged like all others, and are used if they are the result.
+    staged: Vec<&'p PlacedWrite>,
+}
+
+impl<'p> PlacedWrites<'p> {
+    /// Sorts the writes of a commit. In a store with blocks of an older format, all are staged.
+    ///
+    /// # Errors
+    /// [`EngineError::Io`](crate::EngineError::Io) if a page that the commit has to write again has changed in memory.
+    pub fn new(
+        reservations: &Reservations,
+        prepared: &[&'p Prepared],
+        transactions: &[Transaction],
+        has_blocks: bool,
+    ) -> Result<Self> {
+        let mut writes = Self { undisturbed: Vec::new(), staged: Vec::new() };
+        for write in prepared.iter().flat_map(|prepared| &prepared.placed) {
+            if !reservations.is_open(&write.reservation) {
+                for piece in &write.pieces {
+                    (0..piece.slots.len()).try_for_each(|index| piece.verify(index))?;
+                }
+            } else if !has_blocks && write.is_undisturbed_by(transactions) {
+                writes.undisturbed.push(write);
+            } else {
+                writes.staged.push(write);
+            }
+        }
+        Ok(writes)
+    }
+
+    /// Returns true if staging has to leave out the pages of the write with these very bytes.
+    pub fn is_undisturbed(&self, data: &[u8]) -> bool {
+        self.undisturbed.iter().any(|write| write.is_of(data))
+    }
+
+    /// Returns the pages that staging leaves out, with the names of their spans.
+    pub(super) fn undisturbed_slots(
+        &self,
+    ) -> impl Iterator<Item = ((PgId, ObjectKey, u32), impl Iterator<Item = Slot>)> {
+        self.undisturbed.iter().flat_map(|write| {
+            write.pieces.iter().map(|piece| {
+                let start =
+                    write.reservation.addresses.start + u64::from(piece.first_page - write.pieces[0].first_page);
+                let slots = piece.slots.iter().map(move |slot| Slot { address: start + slot.address, ..*slot });
+                ((write.pg, write.object, piece.first_page / SPAN_PAGES), slots)
+            })
+        })
     }
 }
 
@@ -121,23 +200,19 @@ impl PageChanges {
     ///
     /// # Errors
     /// [`EngineError::Io`](crate::EngineError::Io) if a page that the commit may merge has changed in memory.
-    pub fn use_placed(&mut self, reservations: &Reservations, prepared: &[&Prepared]) -> Result<Option<Settlement>> {
-        let all = prepared.iter().flat_map(|prepared| &prepared.placed);
-        let (writes, stale): (Vec<_>, Vec<_>) = all.partition(|write| reservations.is_open(&write.reservation));
-        for piece in stale.iter().flat_map(|write| &write.pieces) {
-            (0..piece.slots.len()).try_for_each(|index| piece.verify(index))?;
-        }
-        let Some(settlement) = reservations.settle(writes.iter().map(|write| &write.reservation)) else {
+    pub fn use_placed(&mut self, reservations: &Reservations, placed: &PlacedWrites<'_>) -> Result<Option<Settlement>> {
+        let all = || placed.undisturbed.iter().chain(&placed.staged);
+        let Some(settlement) = reservations.settle(all().map(|write| &write.reservation)) else {
             return Ok(None);
         };
         self.unused.clone_from(&settlement.abandoned);
         self.reservations = Some(settlement.state.clone());
-        writes.iter().try_for_each(|write| self.use_write(write))?;
+        self.unsynced.extend(all().flat_map(|write| &write.files).cloned());
+        placed.staged.iter().try_for_each(|write| self.use_write(write))?;
         Ok(Some(settlement))
     }
 
     fn use_write(&mut self, write: &PlacedWrite) -> Result<()> {
-        self.unsynced.extend_from_slice(&write.files);
         let mut address = write.reservation.addresses.start;
         for piece in &write.pieces {
             let addresses = address..address + piece.stored_pages() as u64;

@@ -13,7 +13,7 @@ use super::keys::KeyKind;
 use super::row::{Row, Slot};
 use super::segments::push_range;
 use super::view::{BLOCK_PAGES, page_in_block};
-use super::{Allocator, PAGE_BYTES, PagedView, SPAN_PAGES};
+use super::{Allocator, PAGE_BYTES, PagedView, PlacedWrites, SPAN_PAGES};
 use crate::view::{KeyValues, View as _};
 use crate::{EngineError, ObjectKey};
 use crate::{Result, format};
@@ -66,30 +66,30 @@ pub struct PageChanges {
 }
 
 impl PageChanges {
-    /// Collects the result of staging on `view`.
+    /// Collects the result of staging on `view`, and the placed pages that staging has left out.
     ///
     /// # Errors
     /// [`EngineError::Corrupt`] if a part of a damaged row or block would have to stay.
     pub fn new(
         view: &PagedView<'_, impl KeyValues>,
         pages: BTreeMap<(PgId, ObjectKey, u32), Option<Bytes>>,
+        placed: &PlacedWrites<'_>,
     ) -> Result<Self> {
-        let mut changes = Self::default();
-        // The pages are sorted, so those of one span follow each other.
+        let mut spans = BTreeMap::<_, SpanChange>::new();
         for ((pg, object, page), content) in pages {
-            let name = (pg, object, page / SPAN_PAGES);
-            if changes.spans.last().is_none_or(|(last, _)| *last != name) {
-                changes.spans.push((name, SpanChange::default()));
-            }
-            if let Some((_, span)) = changes.spans.last_mut() {
-                span.pages.insert((page % SPAN_PAGES) as u8, content);
-            }
+            spans.entry((pg, object, page / SPAN_PAGES)).or_default().pages.insert((page % SPAN_PAGES) as u8, content);
         }
+        for (name, slots) in placed.undisturbed_slots() {
+            spans.entry(name).or_default().placed.extend(slots);
+        }
+        let mut changes = Self { spans: Vec::from_iter(spans), ..Self::default() };
         // The new row of a span is its old row with the changed pages, so each old row is read now.
         for ((pg, object, span), change) in &mut changes.spans {
             change.row = match view.row(*pg, *object, *span) {
                 // The addresses of a damaged row are unknown, so their space stays in use.
-                Err(EngineError::Corrupt { .. }) if change.pages.len() == SPAN_PAGES as usize => Row::default(),
+                Err(EngineError::Corrupt { .. }) if change.pages.len() + change.placed.len() == SPAN_PAGES as usize => {
+                    Row::default()
+                }
                 row => row?,
             };
             if view.has_blocks {

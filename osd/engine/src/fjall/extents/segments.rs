@@ -39,6 +39,8 @@ const MAGIC: [u8; 8] = *b"PandoEx1";
 const MAX_OPEN_FILES: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 /// Pages of one system call. Each may need two buffers, and Linux takes 1,024.
 const MAX_PAGES_PER_WRITE: usize = 512;
+/// Runs of pages that one sync sends to the disk, at most. A write of the log waits behind all of them.
+const MAX_RUNS_PER_SYNC: usize = 32;
 
 static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
@@ -267,14 +269,16 @@ impl Segments {
             let write = || {
                 let file = self.open_for_writes(segment)?;
                 let runs = pages.chunk_by(|left, right| left.0 + 1 == right.0);
-                let mut runs = runs.flat_map(|run| run.chunks(MAX_PAGES_PER_WRITE));
+                let runs = Vec::from_iter(runs.flat_map(|run| run.chunks(MAX_PAGES_PER_WRITE)));
                 // A dirty page of the cache may be larger than ours, and would undo or fail a direct write beside it.
                 if (FIRST_OF_LARGE_WRITES..FIRST_OF_BODIES).contains(&pages[0].0) {
                     let file = direct::request(file);
-                    return write_runs_directly(&file, &Vec::from_iter(runs)).and_then(|()| file.sync_data());
+                    return write_runs_directly(&file, &runs).and_then(|()| file.sync_data());
                 }
-                runs.try_for_each(|run| write_run(&file, run))?;
-                file.sync_data()
+                runs.chunks(MAX_RUNS_PER_SYNC).try_for_each(|runs| {
+                    runs.iter().try_for_each(|run| write_run(&file, run))?;
+                    file.sync_data()
+                })
             };
             self.end_change(segment, write())?;
         }
