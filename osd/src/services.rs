@@ -44,9 +44,12 @@ pub async fn routes(osd: &Arc<Osd>) -> Routes {
     let replication = ReplicationServiceServer::new(Replication(Arc::clone(osd)))
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES);
-    let diverting = |method: &'static str| MapRequestLayer::new(move |request| bulk::divert(method, request));
-    let objects = diverting("/pando.osd.v1.ObjectService/Write").named_layer(objects);
-    let replication = diverting(crate::links::REPLICATE).named_layer(replication);
+    let diverting = MapRequestLayer::new(|request| {
+        let for_data = ["/pando.osd.v1.ObjectService/Write", crate::links::REPLICATE];
+        bulk::divert(&["/pando.osd.v1.ObjectService/Stream"], &for_data, request)
+    });
+    let objects = diverting.named_layer(objects);
+    let replication = diverting.named_layer(replication);
     let check = {
         let osd = Arc::clone(osd);
         move |request: Request<()>| {

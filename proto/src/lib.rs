@@ -74,7 +74,9 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 /// Largest gRPC message any Pando server accepts, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// Largest read or write in the stream of an OSD, in bytes.
-pub const MAX_STREAMED_BYTES: u64 = 16 << 10;
+pub const MAX_STREAMED_BYTES: u64 = (256 << 10) - 1;
+/// The metadata in which an OSD names that limit when it accepts a stream.
+pub const STREAMED_BYTES_HEADER: &str = "pando-streamed-bytes";
 /// Largest number of requests in one frame of that stream.
 pub const MAX_OBJECT_FRAME_REQUESTS: usize = 128;
 /// Longest path in a request, in bytes (PATH_MAX without the NUL).

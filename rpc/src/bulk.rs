@@ -11,15 +11,16 @@ mod tests;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _};
+use futures_util::{Stream, StreamExt as _, stream};
 use http::HeaderMap;
 use http_body::Frame;
 use http_body_util::StreamBody;
 use parking_lot::Mutex;
 use prost::Message;
 use tonic::body::Body;
+use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Extensions, Request, Response, Status};
 use tower::ServiceExt as _;
 
 pub use self::encoder::Encoder;
@@ -47,8 +48,36 @@ impl BulkMessage {
     }
 
     pub(crate) fn into_body(self, trailers: Option<HeaderMap>) -> Body {
-        let frames = self.0.into_iter().map(Frame::data).chain(trailers.map(Frame::trailers));
-        Body::new(StreamBody::new(futures_util::stream::iter(frames.map(Ok::<_, Status>))))
+        body_of(stream::iter(self.0), trailers)
+    }
+}
+
+fn body_of(parts: impl Stream<Item = Bytes> + Send + 'static, trailers: Option<HeaderMap>) -> Body {
+    let frames = parts.map(Frame::data).chain(stream::iter(trailers.map(Frame::trailers)));
+    Body::new(StreamBody::new(frames.map(Ok::<_, Status>)))
+}
+
+fn parts_of(messages: impl Stream<Item = Encoder>) -> impl Stream<Item = Bytes> {
+    messages.flat_map(|message| stream::iter(message.finish()))
+}
+
+/// Returns the trailers of a call that has succeeded.
+pub(crate) fn success() -> HeaderMap {
+    HeaderMap::from_iter([(Status::GRPC_STATUS, http::HeaderValue::from_static("0"))])
+}
+
+/// Encoded messages. Among the extensions of a server's response, they replace the stream of that response.
+#[derive(Clone)]
+pub struct BulkStream(Arc<Mutex<Body>>);
+
+impl BulkStream {
+    /// Returns the stream of the messages of these encoders.
+    pub fn new(messages: impl Stream<Item = Encoder> + Send + 'static) -> Self {
+        Self(Arc::new(Mutex::new(body_of(parts_of(messages), Some(success())))))
+    }
+
+    pub(crate) fn into_body(self) -> Body {
+        std::mem::take(&mut self.0.lock())
     }
 }
 
@@ -70,12 +99,10 @@ pub async fn open(
     channel: Channel,
     method: &'static str,
     request: Request<impl Stream<Item = Encoder> + Send + 'static>,
-) -> Result<Messages, Status> {
-    let request = request.map(|messages| {
-        let parts = messages.flat_map(|message| futures_util::stream::iter(message.finish()));
-        Body::new(StreamBody::new(parts.map(|part| Ok::<_, Status>(Frame::data(part)))))
-    });
-    answers(send(channel, method, request).await?)
+) -> Result<Response<Messages>, Status> {
+    let response = send(channel, method, request.map(|messages| body_of(parts_of(messages), None))).await?;
+    let metadata = MetadataMap::from_headers(response.headers().clone());
+    Ok(Response::from_parts(metadata, answers(response)?, Extensions::new()))
 }
 
 async fn send(channel: Channel, method: &'static str, request: Request<Body>) -> Result<http::Response<Body>, Status> {
@@ -112,10 +139,12 @@ async fn decode<M: Message + Default>(response: http::Response<Body>) -> Result<
 #[derive(Clone)]
 struct Diverted(Arc<Mutex<Body>>);
 
-/// Keeps the messages of a method from tonic, if they arrive on a connection for data. The handler gets an empty message
-/// instead, and has to ask for the real ones with [`diverted`].
-pub fn divert(method: &str, mut request: http::Request<Body>) -> http::Request<Body> {
-    if request.uri().path() == method && request.headers().contains_key(DATA_CONNECTION_HEADER) {
+/// Keeps the messages of a call from tonic, if its method is among `always`, or among `for_data` on a connection for data.
+/// The handler gets an empty message instead, and has to ask for the real ones with [`diverted`].
+pub fn divert(always: &[&str], for_data: &[&str], mut request: http::Request<Body>) -> http::Request<Body> {
+    let method = request.uri().path();
+    if always.contains(&method) || for_data.contains(&method) && request.headers().contains_key(DATA_CONNECTION_HEADER)
+    {
         let empty = BulkMessage(vec![Bytes::from_static(&[0; PREFIX_BYTES])]).into_body(None);
         let body = std::mem::replace(request.body_mut(), empty);
         request.extensions_mut().insert(Diverted(Arc::new(Mutex::new(body))));

@@ -39,7 +39,7 @@ const MIN_THREADED_BYTES: u64 = 256 << 10;
 /// The time for which large calls use the first connection, after one for data has failed.
 const FALLBACK_TIME: Duration = Duration::from_secs(10);
 /// The number of `WriteRequest.data`.
-const WRITE_DATA_FIELD: u32 = 4;
+pub(crate) const WRITE_DATA_FIELD: u32 = 4;
 
 /// Channel to an OSD. Each call names the cluster, because sessions, epochs and inodes mean something else in another
 /// cluster (I10).
@@ -65,13 +65,9 @@ pub(crate) struct ObjectLink {
 }
 
 impl ObjectLink {
-    fn channel(&self) -> OsdChannel {
-        InterceptedService::new(self.connection.channel.clone(), self.stamp.clone())
-    }
-
     /// Returns the client for a unary call.
     pub(crate) fn unary(&self) -> ObjectServiceClient<OsdChannel> {
-        ObjectServiceClient::new(self.channel())
+        ObjectServiceClient::new(InterceptedService::new(self.connection.channel.clone(), self.stamp.clone()))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
@@ -85,7 +81,7 @@ impl ObjectLink {
         if bytes > MAX_STREAMED_BYTES {
             return None;
         }
-        self.connection.objects.call(call, || self.channel()).await
+        self.connection.objects.call(bytes, call, || (self.connection.channel.clone(), self.stamp.clone())).await
     }
 
     /// Runs a unary call that carries so many bytes, on a thread for data if that pays (R134).

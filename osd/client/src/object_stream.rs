@@ -1,4 +1,4 @@
-//! The stream for the small reads and writes on one connection to an OSD.
+//! The stream for the reads and writes below 256 KiB on one connection to an OSD.
 //!
 //! A unary call costs more CPU time than the OSD needs for 4 KiB. So a client that makes many such calls opens a stream
 //! in the background, and uses unary calls until the OSD has accepted it. An open stream causes pings, so it ends when it
@@ -9,19 +9,33 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use pando_proto::osd::object_service_client::ObjectServiceClient;
-use pando_proto::osd::{ObjectFrame, ObjectRequest, object_reply, object_request};
-use pando_proto::{Error, MAX_OBJECT_FRAME_REQUESTS};
+use pando_mon_client::ClusterStamp;
+use pando_proto::osd::{ObjectReplyFrame, ObjectRequest, object_reply, object_request};
+use pando_proto::{Error, MAX_OBJECT_FRAME_REQUESTS, STREAMED_BYTES_HEADER};
+use pando_rpc::bulk::{self, Encoder};
 use pando_rpc::pipe::{Pipe, pipe};
+use pando_rpc::queue;
 use parking_lot::Mutex;
-use tonic::Status;
+use prost::Message as _;
+use tonic::service::Interceptor as _;
+use tonic::transport::Channel;
+use tonic::{Request, Status};
 
-use crate::connections::{OsdChannel, PIPE_CAPACITY};
+use crate::connections::{PIPE_CAPACITY, WRITE_DATA_FIELD};
 
 /// Small unary calls after which the client opens a stream.
 const CALLS_BEFORE_STREAM: u32 = 16;
 /// Further calls are unary ones. An OSD stops reading a stream with more open calls, which may all wait for one group.
 const MAX_OPEN_CALLS: usize = 768;
+/// Larger calls have fewer places, because a call that has timed out still has to leave before its repetition.
+const MAX_OPEN_BYTES: u64 = 12 << 20;
+/// A frame ends at this size, because the OSD begins no request before the last byte.
+const FRAME_BYTES: usize = 1 << 20;
+/// The largest call in the stream of an OSD that names no limit, as those of release 0.6 do.
+const UNNAMED_LIMIT_BYTES: u64 = 16 << 10;
+/// The numbers of the fields that lead from a frame to a write.
+const FRAME_REQUESTS: u32 = 1;
+const REQUEST_WRITE: u32 = 2;
 const IDLE_TIME: Duration = Duration::from_secs(2);
 
 type ObjectPipe = Pipe<object_request::Call, object_reply::Result>;
@@ -30,7 +44,8 @@ enum Phase {
     /// No stream is open. The number counts the small unary calls.
     Closed(u32),
     Opening,
-    Open(ObjectPipe),
+    /// The number is the size of the largest call that the OSD accepts.
+    Open(ObjectPipe, u64),
 }
 
 /// See the [module](self).
@@ -55,13 +70,14 @@ impl ObjectStream {
         Arc::new(Self { phase: Mutex::new(Phase::Closed(0)), next_id: AtomicU64::new(1) })
     }
 
-    /// Runs a call in the stream. Returns `None` if the caller has to make a unary call.
+    /// Runs a call of so many bytes in the stream. Returns `None` if the caller has to make a unary call.
     pub async fn call(
         self: &Arc<Self>,
+        bytes: u64,
         call: impl FnOnce() -> object_request::Call,
-        connect: impl FnOnce() -> OsdChannel,
+        connect: impl FnOnce() -> (Channel, ClusterStamp),
     ) -> Option<Result<object_reply::Result, Status>> {
-        let pipe = self.pipe(connect)?;
+        let pipe = self.pipe(bytes, connect)?;
         let reply = pipe.start(self.next_id.fetch_add(1, Ordering::Relaxed), call()).ok()?;
         Some(match reply.await {
             Ok(Ok(object_reply::Result::Error(status))) => Err(Error::from_rpc_status(status).to_tonic()),
@@ -72,10 +88,14 @@ impl ObjectStream {
     }
 
     /// Returns the open stream, or counts a unary call.
-    fn pipe(self: &Arc<Self>, connect: impl FnOnce() -> OsdChannel) -> Option<ObjectPipe> {
+    fn pipe(self: &Arc<Self>, bytes: u64, connect: impl FnOnce() -> (Channel, ClusterStamp)) -> Option<ObjectPipe> {
         let mut phase = self.phase.lock();
         match &mut *phase {
-            Phase::Open(pipe) => return (pipe.in_flight() < MAX_OPEN_CALLS).then(|| pipe.clone()),
+            Phase::Open(pipe, limit) => {
+                let open = pipe.in_flight();
+                let has_room = open < MAX_OPEN_CALLS && open as u64 * bytes < MAX_OPEN_BYTES;
+                return (has_room && bytes <= *limit).then(|| pipe.clone());
+            }
             Phase::Opening => {}
             Phase::Closed(calls) if *calls < CALLS_BEFORE_STREAM => *calls += 1,
             Phase::Closed(_) => {
@@ -90,18 +110,21 @@ impl ObjectStream {
 }
 
 /// Opens the stream, and delivers its replies until it is idle or broken.
-async fn run(guard: CloseGuard, channel: OsdChannel) -> Result<(), Status> {
+async fn run(guard: CloseGuard, (channel, mut stamp): (Channel, ClusterStamp)) -> Result<(), Status> {
     let (calls, requests, replies) = pipe(PIPE_CAPACITY, MAX_OBJECT_FRAME_REQUESTS);
-    let frames = requests.map(|requests| ObjectFrame {
-        requests: requests.into_iter().map(|(id, call)| ObjectRequest { id, call: Some(call) }).collect(),
-    });
-    let mut incoming = ObjectServiceClient::new(channel).stream(frames).await?.into_inner();
+    let cut =
+        |requests| queue::cut(requests, FRAME_BYTES, |(_, call): &(u64, object_request::Call)| call.encoded_len());
+    let frames = requests.flat_map(move |requests| futures_util::stream::iter(cut(requests))).map(encode);
+    let request = stamp.call(Request::new(()))?.map(|()| frames);
+    let (metadata, mut incoming, _) =
+        bulk::open(channel, "/pando.osd.v1.ObjectService/Stream", request).await?.into_parts();
+    let limit = metadata.get(STREAMED_BYTES_HEADER).and_then(|limit| limit.to_str().ok()?.parse().ok());
     match guard.0.upgrade() {
-        Some(stream) => *stream.phase.lock() = Phase::Open(calls),
+        Some(stream) => *stream.phase.lock() = Phase::Open(calls, limit.unwrap_or(UNNAMED_LIMIT_BYTES)),
         None => return Ok(()),
     }
     loop {
-        let Ok(frame) = tokio::time::timeout(IDLE_TIME, incoming.message()).await else {
+        let Ok(frame) = tokio::time::timeout(IDLE_TIME, incoming.next::<ObjectReplyFrame>()).await else {
             if replies.is_idle() { return Ok(()) } else { continue }
         };
         let Some(frame) = frame? else { return Ok(()) };
@@ -109,5 +132,42 @@ async fn run(guard: CloseGuard, channel: OsdChannel) -> Result<(), Status> {
             let Some(result) = reply.result else { return Ok(()) };
             replies.complete(reply.id, Ok(result));
         }
+    }
+}
+
+/// Encodes a frame of requests without a copy of their larger data.
+fn encode(requests: Vec<(u64, object_request::Call)>) -> Encoder {
+    let mut encoder = Encoder::default();
+    for (id, call) in requests {
+        let request = ObjectRequest { id, call: Some(call) };
+        encoder.open(FRAME_REQUESTS, request.encoded_len());
+        if let Some(object_request::Call::Write(mut write)) = request.call {
+            encoder.fields(&ObjectRequest { id, call: None });
+            encoder.open(REQUEST_WRITE, write.encoded_len());
+            let data = std::mem::take(&mut write.data);
+            encoder.fields(&write);
+            encoder.data(WRITE_DATA_FIELD, data, &write.checksums);
+        } else {
+            encoder.fields(&request);
+        }
+    }
+    encoder
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn r134_a_call_uses_the_stream_only_within_the_limits_of_the_osd_and_of_the_open_bytes() {
+        let stream = ObjectStream::new();
+        let (calls, _requests, _replies) = pipe(PIPE_CAPACITY, MAX_OBJECT_FRAME_REQUESTS);
+        let takes = |bytes| stream.pipe(bytes, || unreachable!()).is_some();
+        *stream.phase.lock() = Phase::Open(calls.clone(), UNNAMED_LIMIT_BYTES);
+        assert_eq!([takes(16 << 10), takes(115_000)], [true, false]);
+        *stream.phase.lock() = Phase::Open(calls.clone(), 200_000);
+        assert!(takes(115_000));
+        (0..110).for_each(|id| drop(calls.start(id, object_request::Call::Read(Default::default()))));
+        assert_eq!([takes(16 << 10), takes(115_000)], [true, false]);
     }
 }

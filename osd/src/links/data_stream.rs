@@ -13,9 +13,6 @@ use tonic::{Request, Status};
 
 use super::{LINK_HEADER, Links, Queue, REPLICATE, frames};
 
-/// Smaller data are copied, which costs less than a frame of HTTP/2.
-const MIN_SHARED_BYTES: usize = 32 << 10;
-
 /// The numbers of the fields that lead from a frame to the data of a write.
 const FRAME_MESSAGES: u32 = 1;
 const MESSAGE_APPEND: u32 = 7;
@@ -42,7 +39,7 @@ impl DataStream {
         let mut request = links.stamp.clone().call(Request::new(()))?.map(|()| frames.map(encode));
         request.metadata_mut().insert(LINK_HEADER, link);
         request.metadata_mut().insert(DATA_CONNECTION_HEADER, MetadataValue::from_static("1"));
-        Ok((queue, Self { answers: bulk::open(channel, REPLICATE, request).await?, _seat: seat }))
+        Ok((queue, Self { answers: bulk::open(channel, REPLICATE, request).await?.into_inner(), _seat: seat }))
     }
 
     /// Waits for the end of the stream. The answers to its messages come on the first stream.
@@ -73,11 +70,11 @@ fn encode_entry(encoder: &mut Encoder, mut entry: ReplicaEntry) {
     for change in changes {
         encoder.open(ENTRY_CHANGES, change.encoded_len());
         match change.change {
-            Some(Change::Write(mut write)) if write.data.len() >= MIN_SHARED_BYTES && !write.checksums.is_empty() => {
+            Some(Change::Write(mut write)) => {
                 encoder.open(CHANGE_WRITE, write.encoded_len());
                 let data = std::mem::take(&mut write.data);
                 encoder.fields(&write);
-                encoder.large(EXTENT_DATA, data);
+                encoder.data(EXTENT_DATA, data, &write.checksums);
             }
             _ => encoder.fields(&change),
         }

@@ -14,7 +14,9 @@ use pando_proto::osd::{
     ObjectReplyFrame, ObjectToken, ReadRequest, ReadResponse, StatRequest, StatResponse, ThinRequest, ThinResponse,
     TrimKind, TrimRequest, TrimResponse, WriteRequest, WriteResponse,
 };
-use pando_proto::{ClientId, Epoch, Error, OsdId, PgId, PoolId, Reason, Result};
+use pando_proto::{
+    ClientId, Epoch, Error, MAX_STREAMED_BYTES, OsdId, PgId, PoolId, Reason, Result, STREAMED_BYTES_HEADER,
+};
 use pando_rpc::bulk::{self, BulkMessage};
 use pando_rpc::{AnswerMemory, StreamMemory};
 use tokio::time::Instant;
@@ -174,10 +176,18 @@ fn without_store(error: Error) -> Error {
 impl ObjectService for Objects {
     type StreamStream = Replies<ObjectReplyFrame>;
 
-    async fn stream(&self, request: Request<Streaming<ObjectFrame>>) -> Result<Response<Self::StreamStream>, Status> {
+    async fn stream(
+        &self,
+        mut request: Request<Streaming<ObjectFrame>>,
+    ) -> Result<Response<Self::StreamStream>, Status> {
         let memory = StreamMemory::of(&request);
-        let (client, frames) = parts(request);
-        Ok(Response::new(ObjectStream { objects: Self(Arc::clone(&self.0)), client, memory }.start(frames)))
+        let frames = bulk::diverted(&mut request).ok_or_else(|| Status::internal("the stream has no messages"))?;
+        let (client, _) = parts(request);
+        let replies = ObjectStream { objects: Self(Arc::clone(&self.0)), client, memory }.start(frames);
+        let mut response = Response::new(Box::pin(futures_util::stream::empty()) as Self::StreamStream);
+        response.metadata_mut().insert(STREAMED_BYTES_HEADER, MAX_STREAMED_BYTES.into());
+        response.extensions_mut().insert(replies);
+        Ok(response)
     }
 
     async fn write(&self, mut request: Request<WriteRequest>) -> Result<Response<WriteResponse>, Status> {

@@ -2,8 +2,11 @@
 
 use bytes::Bytes;
 use pando_proto::osd::object_service_client::ObjectServiceClient;
-use pando_proto::osd::{ListRequest, Mutation, ObjectId, TrimKind, WriteRequest};
-use pando_proto::{Reason, ids::DATA_POOL};
+use pando_proto::osd::{
+    ListRequest, Mutation, ObjectFrame, ObjectId, ObjectRequest, ReadRequest, TrimKind, WriteRequest, object_reply,
+    object_request,
+};
+use pando_proto::{MAX_STREAMED_BYTES, Reason, STREAMED_BYTES_HEADER, ids::DATA_POOL};
 
 use crate::cluster::{Cluster, bytes, engines};
 
@@ -150,4 +153,47 @@ async fn r22_a_purge_deletes_all_later_objects_of_the_file_in_every_group() {
         let reserved = objects.write(object(9, u64::MAX), 3, 0, bytes("x")).await.unwrap_err();
         assert_eq!(reserved.reason, Reason::InvalidRequest);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn r134_calls_of_any_size_keep_their_bytes_beside_each_other() {
+    let cluster = Cluster::new(1, 1).await;
+    let objects = cluster.objects();
+    let sizes = [1, 4096, 16 << 10, (32 << 10) - 1, 32 << 10, 115_000, (256 << 10) - 1, 256 << 10];
+    // The first round opens the stream.
+    for round in 0..3 {
+        let calls = (0..4 * sizes.len()).map(async |number| {
+            let data = Bytes::from(pando_test_support::noise(round * 100 + number, sizes[number % sizes.len()]));
+            let (id, offset) = (object(9, number as u64), number as u64 * 1000);
+            objects.write(id, 0, offset, data.clone()).await.unwrap();
+            assert!(objects.read(id, 0, offset, data.len() as u64).await.unwrap() == data, "{round}, {number}");
+        });
+        futures_util::future::join_all(calls).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn r134_the_stream_names_its_limit_and_answers_in_ordinary_messages() {
+    let cluster = Cluster::new(1, 1).await;
+    let (id, data) = (object(9, 0), Bytes::from(pando_test_support::noise(1, 300_000)));
+    cluster.objects().write(id, 0, 0, data.clone()).await.unwrap();
+    let read = |length| ObjectRequest {
+        id: length,
+        call: Some(object_request::Call::Read(ReadRequest { object: Some(id), length, ..ReadRequest::default() })),
+    };
+    let frame = ObjectFrame { requests: [5, MAX_STREAMED_BYTES, MAX_STREAMED_BYTES + 1].map(read).into() };
+    let mut service = ObjectServiceClient::new(cluster.channel(&cluster.nodes[0].as_ref().unwrap().address));
+    let (metadata, mut frames, _) = service.stream(futures_util::stream::iter([frame])).await.unwrap().into_parts();
+    assert_eq!(metadata.get(STREAMED_BYTES_HEADER).unwrap(), "262143");
+    let mut served = Vec::new();
+    while let Some(frame) = frames.message().await.unwrap() {
+        for reply in frame.replies {
+            served.push((
+                reply.id,
+                matches!(reply.result, Some(object_reply::Result::Read(it)) if it.data == data[..reply.id as usize]),
+            ));
+        }
+    }
+    served.sort_unstable();
+    assert_eq!(served, [(5, true), (MAX_STREAMED_BYTES, true), (MAX_STREAMED_BYTES + 1, false)]);
 }

@@ -7,6 +7,9 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 
 use super::PREFIX_BYTES;
 
+/// Smaller data are copied, which costs less than a frame of HTTP/2.
+const MIN_SHARED_BYTES: usize = 32 << 10;
+
 /// Writes one message of gRPC. The fields of a message may come in any order.
 #[derive(Debug, Default)]
 pub struct Encoder {
@@ -32,6 +35,16 @@ impl Encoder {
     pub fn large(&mut self, number: u32, content: Bytes) {
         self.open(number, content.len());
         self.done.push((std::mem::take(&mut self.head), content));
+    }
+
+    /// Adds a field with the bytes of an object: as a [large](Self::large) one, if that pays and their pages have checksums.
+    pub fn data(&mut self, number: u32, content: Bytes, page_checksums: &[u8]) {
+        if content.len() >= MIN_SHARED_BYTES && !page_checksums.is_empty() {
+            self.large(number, content);
+        } else if !content.is_empty() {
+            self.open(number, content.len());
+            self.head.extend_from_slice(&content);
+        }
     }
 
     /// Returns the parts. None is empty.

@@ -72,12 +72,19 @@ impl Buf for Frames {
     }
 }
 
+/// Returns the error for a message without its end. If it lacked only its last field, it would be valid, and mean a hole (I10).
+fn incomplete() -> Status {
+    Status::unavailable("the call has ended within a message")
+}
+
 /// The messages of a request or an answer.
 pub struct Messages {
     body: Body,
     received: Frames,
     /// The small frames that follow `received`.
     joined: BytesMut,
+    /// The length of the next message, once its prefix has arrived.
+    next_length: Option<usize>,
     /// The status with which an answer has ended.
     pub(super) status: Option<Status>,
 }
@@ -85,7 +92,13 @@ pub struct Messages {
 impl Messages {
     /// With `aligns`, large fields are ready for direct I/O. Else they share the memory of their frames, if they can.
     pub(super) fn new(body: Body, aligns: bool) -> Self {
-        Self { body, received: Frames { aligns, ..Frames::default() }, joined: BytesMut::new(), status: None }
+        Self {
+            body,
+            received: Frames { aligns, ..Frames::default() },
+            joined: BytesMut::new(),
+            next_length: None,
+            status: None,
+        }
     }
 
     /// Waits until so many bytes have arrived. Returns false if the body has ended before.
@@ -105,12 +118,23 @@ impl Messages {
         Ok(self.received.bytes >= bytes)
     }
 
-    /// Returns the next message, or `None` after the last one. After a dropped call, no further one may follow.
+    /// Returns the next message, or `None` after the last one. A dropped call loses nothing.
     ///
     /// Errors: the connection has failed, or the message is incomplete, damaged or too large.
     pub async fn next<M: Message + Default>(&mut self) -> Result<Option<M>, Status> {
-        // I10: a message without its last field would be valid, and mean a hole.
-        let incomplete = || Status::unavailable("the call has ended within a message");
+        if self.next_length.is_none() {
+            self.next_length = self.receive_prefix().await?;
+        }
+        let Some(length) = self.next_length else { return Ok(None) };
+        self.receive(length).await?.ok_or_else(incomplete)?;
+        self.next_length = None;
+        let message = self.received.split_to(length);
+        checksum::verify(message.frames.iter().map(|frame| &frame[..]))?;
+        M::decode(message).map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Returns the length of the next message, or `None` after the last one.
+    async fn receive_prefix(&mut self) -> Result<Option<usize>, Status> {
         if !self.receive(PREFIX_BYTES).await? {
             return if self.received.bytes == 0 { Ok(None) } else { Err(incomplete()) };
         }
@@ -121,10 +145,7 @@ impl Messages {
         if length > MAX_MESSAGE_BYTES {
             return Err(Status::out_of_range(format!("a message has at most {MAX_MESSAGE_BYTES} bytes, not {length}")));
         }
-        self.receive(length).await?.ok_or_else(incomplete)?;
-        let message = self.received.split_to(length);
-        checksum::verify(message.frames.iter().map(|frame| &frame[..]))?;
-        M::decode(message).map(Some).map_err(|error| Status::internal(error.to_string()))
+        Ok(Some(length))
     }
 
     /// Returns the message of a unary call, after the end of the body.

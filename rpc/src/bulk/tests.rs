@@ -45,6 +45,20 @@ fn i10_frames_may_end_anywhere_but_a_part_is_no_answer() {
 }
 
 #[test]
+fn i10_a_dropped_wait_for_a_message_loses_no_bytes() {
+    let data = Bytes::from(vec![7; 300]);
+    let wire = Bytes::from(message(&data).0.concat());
+    for cut in 0..wire.len() {
+        let (sender, parts) = crate::queue::coalescing(2, 2);
+        let mut messages = Messages::new(body_of(parts.flat_map(stream::iter), None), false);
+        sender.push(wire.slice(..cut)).unwrap();
+        assert!(messages.next::<ReadResponse>().now_or_never().is_none());
+        sender.push(wire.slice(cut..)).unwrap();
+        assert_eq!(messages.next::<ReadResponse>().now_or_never().unwrap().unwrap().unwrap().data, data);
+    }
+}
+
+#[test]
 fn r87_a_length_above_the_limit_is_refused_before_its_bytes_arrive() {
     let mut messages = Messages::new(BulkMessage(vec![vec![0, 0xff, 0, 0, 0].into()]).into_body(None), true);
     assert_eq!(messages.next::<()>().now_or_never().unwrap().unwrap_err().code(), Code::OutOfRange);

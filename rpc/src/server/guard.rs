@@ -20,7 +20,7 @@ use tower::Service as _;
 use super::metered::Budgets;
 use super::peer::Peer;
 use crate::audit::{LOGGED_REFUSALS_PER_MINUTE, TARGET as AUDIT};
-use crate::bulk::{BulkMessage, DATA_CONNECTION_HEADER};
+use crate::bulk::{BulkMessage, BulkStream, DATA_CONNECTION_HEADER, success};
 use crate::net::Proof;
 use crate::rate_limited_log::RateLimitedLog;
 
@@ -151,8 +151,10 @@ impl Guarded {
             if let Some((call, data)) = metered.zip(message.0.last_mut()) {
                 *data = call.count_answer(std::mem::take(data))?;
             }
-            let success = http::HeaderMap::from_iter([(Status::GRPC_STATUS, http::HeaderValue::from_static("0"))]);
-            return Ok(response.map(|_| message.into_body(Some(success))));
+            return Ok(response.map(|_| message.into_body(Some(success()))));
+        }
+        if let Some(messages) = response.extensions_mut().remove::<BulkStream>() {
+            return Ok(response.map(|_| messages.into_body()));
         }
         Ok(match metered {
             Some(call) => call.answer(response),

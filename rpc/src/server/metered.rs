@@ -105,9 +105,13 @@ impl MeteredCall {
 
     /// Counts the bytes of an answer until they are dropped.
     pub fn count_answer(&self, bytes: Bytes) -> Result<Bytes, Status> {
+        Ok(self.count_answer_from(MIN_COUNTED_BYTES, bytes)?)
+    }
+
+    fn count_answer_from(&self, min_bytes: usize, bytes: Bytes) -> Result<Bytes, Error> {
         let Self { peer, answers, charges, .. } = self;
         let mut reserved = std::mem::take(&mut charges.lock().answer);
-        if bytes.len() < MIN_COUNTED_BYTES {
+        if bytes.len() < min_bytes {
             return Ok(bytes);
         }
         reserved.shrink_to(bytes.len());
@@ -159,6 +163,12 @@ impl AnswerMemory {
         handler.await
     }
 
+    /// Counts bytes of any size until they are dropped. A stream has many small answers, which add up.
+    pub fn hold(&self, bytes: Bytes) -> Result<Bytes, Error> {
+        let Some(call) = &self.0 else { return Ok(bytes) };
+        call.count_answer_from(0, bytes)
+    }
+
     /// Counts the bytes by which the request has grown when it was decoded.
     pub fn count_decoded(&self, bytes: usize) -> Result<(), Status> {
         self.0.as_ref().filter(|_| bytes >= MIN_COUNTED_BYTES).map_or(Ok(()), |call| call.count_request(bytes))
@@ -173,7 +183,6 @@ pub struct StreamMemory(Option<Arc<MeteredCall>>);
 #[derive(Default)]
 pub struct HeldMemory {
     _request: Charge,
-    _answer: Option<Unsent>,
 }
 
 impl StreamMemory {
@@ -186,14 +195,18 @@ impl StreamMemory {
     pub fn hold_requests(&self, bytes: usize) -> Result<HeldMemory, Error> {
         let Some(call) = &self.0 else { return Ok(HeldMemory::default()) };
         let charge = call.requests.try_take(&call.peer, bytes).ok_or_else(|| overloaded("requests"))?;
-        Ok(HeldMemory { _request: charge, _answer: None })
+        Ok(HeldMemory { _request: charge })
     }
 
-    /// Counts an answer that waits until the caller reads it.
-    pub fn hold_answer(&self, bytes: usize) -> Result<HeldMemory, Error> {
-        let Some(call) = &self.0 else { return Ok(HeldMemory::default()) };
-        let charge = call.answers.try_take(&call.peer, bytes).ok_or_else(|| overloaded("answers"))?;
-        Ok(HeldMemory { _request: Charge::default(), _answer: Some(call.answers.hold(&call.peer, charge)) })
+    /// Returns the memory for the answer to one of the calls.
+    pub fn for_answer(&self) -> AnswerMemory {
+        let of_call = |stream: &Arc<MeteredCall>| MeteredCall {
+            peer: stream.peer.clone(),
+            answers: Arc::clone(&stream.answers),
+            requests: Arc::clone(&stream.requests),
+            charges: Mutex::default(),
+        };
+        AnswerMemory(self.0.as_ref().map(of_call).map(Arc::new))
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use pando_client::{Cache, CacheOptions, Caller, Ino};
+use pando_client::{Cache, CacheOptions, Caller, Client, Ino};
 use pando_local_cluster::process::Daemons;
 use pando_test_support::ports::reserve_port;
 use pando_test_support::wait::within;
@@ -19,8 +19,9 @@ use crate::cluster::processes::connect;
 const MARK: &[u8] = b"a bit of this file flips";
 const FLIPPED: &[u8] = b"A bit of this file flips";
 /// An inline body, and writes for each kind of connection to an OSD. The last file goes through caches, as of mounts.
-const SIZES: [usize; 5] = [1000, 70_000, 200_000, 3 << 20, 1000];
-const CACHED: usize = 4;
+const SIZES: [usize; 6] = [1000, 70_000, 200_000, 3 << 20, 100_000, 1000];
+const STREAMED: usize = 4;
+const CACHED: usize = 5;
 const FLIPS_PER_WAY: u32 = 2;
 
 /// The flips so far, by the daemon, whether the bytes come from it, and the number of the file.
@@ -71,6 +72,13 @@ fn content(number: usize) -> Vec<u8> {
     bytes
 }
 
+/// Makes so many calls that the client opens its stream to each OSD.
+async fn open_streams(client: &Client) {
+    for number in 0..150 {
+        client.write(format!("/other-{number}"), vec![7; 70_000]).await.unwrap();
+    }
+}
+
 fn is_stored(path: &Path, text: &[u8]) -> bool {
     let Ok(entries) = std::fs::read_dir(path) else {
         return std::fs::read(path).is_ok_and(|bytes| find(&bytes, text).is_some());
@@ -92,6 +100,9 @@ async fn r180_a_bit_that_flips_on_the_way_is_neither_stored_nor_returned() {
     within(async {
         let client = connect(daemons.address).await;
         for number in 0..CACHED {
+            if number == STREAMED {
+                open_streams(&client).await;
+            }
             client.write(format!("/{number}"), content(number)).await.unwrap();
         }
         let cache = Cache::start(connect(daemons.address).await, CacheOptions::default(), None).await.unwrap();
@@ -104,6 +115,9 @@ async fn r180_a_bit_that_flips_on_the_way_is_neither_stored_nor_returned() {
         daemons.start_mds(0).unwrap();
         let reader = connect(daemons.address).await;
         for number in 0..CACHED {
+            if number == STREAMED {
+                open_streams(&reader).await;
+            }
             assert!(reader.read(format!("/{number}")).await.unwrap() == content(number), "file {number}");
         }
         let cache = Cache::start(reader, CacheOptions::default(), None).await.unwrap();
