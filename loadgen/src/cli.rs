@@ -141,6 +141,9 @@ pub(crate) struct ClusterArgs {
     /// Largest file stored with its inode, in bytes [default: the cluster's setting].
     #[arg(long, value_parser = size::parse)]
     inline_limit: Option<u64>,
+    /// Size of the objects of larger files, in bytes [default: the cluster's setting].
+    #[arg(long, value_parser = size::parse)]
+    object_size: Option<u64>,
     /// Directory for the cluster's data, in a subdirectory that is deleted afterwards [default: the system's temporary
     /// directory].
     #[arg(long, value_parser = pando_grammar::path::parser())]
@@ -164,6 +167,7 @@ impl ClusterArgs {
             engine: self.engine,
             mds_cache_bytes: self.mds_cache_mib << 20,
             inline_limit: self.inline_limit,
+            object_size: self.object_size,
             data_pgs: ClusterOptions::suitable_data_pgs(self.osds, self.replicas),
             ..ClusterOptions::default()
         }

@@ -17,7 +17,8 @@ use crate::trace::PhaseName;
 use crate::{inline_limit, output};
 
 /// Options of a cluster in this process.
-const CLUSTER: [&str; 8] = ["mons", "osds", "replicas", "engine", "engines", "mds_cache_mib", "inline_limit", "data"];
+const CLUSTER: [&str; 9] =
+    ["mons", "osds", "replicas", "engine", "engines", "mds_cache_mib", "inline_limit", "object_size", "data"];
 /// Options for files that a run writes.
 const FILES: [&str; 4] = ["json", "html", "record_acks", "chart"];
 

@@ -17,7 +17,7 @@ pub(super) fn repeat(run: &mut Run<'_>) -> anyhow::Result<()> {
         "In 2014, Haomai Wang wrote random blocks of 4 KiB to one OSD, 64 at a time. Is a key-value store as fast as \
          files, and are its latencies steadier?",
     );
-    let size = run.size("--seconds 20", "--seconds 0.2 --clients 2 --file-mib 1");
+    let size = run.size("--seconds 100", "--seconds 0.2 --clients 2 --file-mib 1");
     let report = run.part(&format!("random-write --osds 1 --replicas 1 {size} --engines {}", ENGINES.join(",")))?;
     let of_pando = |(engine, row): (&str, Row)| {
         let millis = row.percentiles_us.map(|micros| micros / 1e3);
@@ -28,12 +28,12 @@ pub(super) fn repeat(run: &mut Run<'_>) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     let mut series = Vec::new();
     for (name, rate, millis, disk_bytes) in stores {
-        let [median, _, p99, _, p9999, _] = millis.map(|millis| format!("{millis:.1}"));
+        let [median, _, p99, p999, p9999, _] = millis.map(|millis| format!("{millis:.1}"));
         let disk_bytes = disk_bytes.map_or_else(|| "-".to_owned(), |bytes| format!("{bytes:.1}"));
-        rows.push(row([&name, &format!("{rate:.0}"), &median, &p99, &p9999, &disk_bytes]));
+        rows.push(row([&name, &format!("{rate:.0}"), &median, &p99, &p999, &p9999, &disk_bytes]));
         series.push(Series { name, values: millis.map(Some).into() });
     }
-    run.page.table(&["store", "writes/s", "p50 ms", "p99 ms", "p99.99 ms", "disk bytes per byte"], &rows);
+    run.page.table(&["store", "writes/s", "p50 ms", "p99 ms", "p99.9 ms", "p99.99 ms", "disk bytes per byte"], &rows);
     run.page.pictures(&[chart::panel("milliseconds", "percentile", &PERCENTILE_NAMES.map(str::to_owned), &series)]);
     Ok(())
 }
