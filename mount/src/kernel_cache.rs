@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `names.rs`, `name_table.rs`, `pages.rs` | names and pages that the kernel keeps (R43, R44) |
 //! | `readers.rs` | the threads that may still hold a removed page (R44) |
+//! | `passes.rs` | long passes through files, which keep only their first pages (R182) |
 //! | `shrink.rs` | a file that another client has shortened (R111) |
 //! | `moved_dirs.rs` | directories that another client has moved (R112) |
 //! | `shown_numbers.rs` | the inode numbers that programs see (R151, R166) |
@@ -12,10 +13,12 @@ pub mod moved_dirs;
 pub mod name_table;
 mod names;
 pub mod pages;
+pub mod passes;
 pub mod readers;
 pub mod shown_numbers;
 pub mod shrink;
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -284,6 +287,26 @@ impl KernelCache {
     fn drop_pages(&self, ino: u64) {
         self.notify_pages(ino, |kernel| kernel.inval_inode(self.to_kernel(ino), 0, 0));
         self.readers.wait(ino, &self.processes);
+    }
+
+    /// Returns the work that removes the pages which a thread has passed, unless its process may have mapped the file
+    /// (R182). `shown` is the inode number that programs see. The work blocks, and a hand-over waits for it.
+    pub fn drop_behind(
+        self: &Arc<Self>,
+        ino: u64,
+        shown: u64,
+        thread: u32,
+        range: Range<u64>,
+    ) -> impl FnOnce() + use<> {
+        self.page_changes.fetch_add(1, Ordering::Relaxed);
+        let this = Arc::clone(self);
+        move || {
+            if !this.processes.may_map(thread, shown) {
+                let (start, length) = (range.start.cast_signed(), (range.end - range.start).cast_signed());
+                this.notify_pages(ino, |kernel| kernel.inval_inode(this.to_kernel(ino), start, length));
+            }
+            this.page_changes.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 
     /// Makes the kernel write the pages that programs have changed through mappings.

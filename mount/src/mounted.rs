@@ -24,6 +24,7 @@ use crate::handles::listing::{MountedDirectory, RecentPages};
 use crate::handles::listing_credit::ListingCredit;
 use crate::handles::lock_table::LockTable;
 use crate::kernel_cache::KernelCache;
+use crate::kernel_cache::passes::Passes;
 use crate::kernel_cache::shown_numbers::ShownNumbers;
 use crate::losses::MountCallbacks;
 use crate::metrics::MountMetrics;
@@ -67,6 +68,7 @@ pub struct Mounted {
     pub locks: LockTable,
     pub processes: Processes,
     pub read_replies: ReadReplies,
+    pub passes: Mutex<Passes>,
     pub removers: Removers,
     pub recent_pages: RecentPages,
     pub listing_credit: ListingCredit,
@@ -105,6 +107,7 @@ impl Mounted {
             metrics: options.http.as_ref().map(|_| Arc::new(MountMetrics::new())),
             snapshots: Snapshots::new(&options, &connection.last_cache(), &records),
             read_replies: ReadReplies::new(options.data_threads()),
+            passes: Mutex::new(Passes::new(options.stream_cache_bytes)),
             numbers: ShownNumbers::Folded,
             options,
             source,
@@ -143,6 +146,15 @@ impl Mounted {
     /// Returns attributes with the inode number that programs see.
     pub fn shown(&self, attributes: FileAttr) -> FileAttr {
         FileAttr { ino: self.shown_number(attributes.ino), ..attributes }
+    }
+
+    /// Notes a read that fills pages. Those behind a long pass are dropped in the background (R182).
+    pub fn note_fill(&self, ino: INodeNo, thread: u32, range: std::ops::Range<u64>) {
+        self.kernel.pages(|pages| pages.note_fill(ino.0));
+        let passed = self.passes.lock().note_fill(ino.0, thread, range);
+        if let Some(passed) = passed {
+            self.runtime.spawn_blocking(self.kernel.drop_behind(ino.0, self.shown_number(ino).0, thread, passed));
+        }
     }
 
     /// Notes that the process of a request has got a signal.

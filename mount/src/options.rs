@@ -24,6 +24,8 @@ pub struct MountOptions {
     pub no_spin: bool,
     /// The number of threads for large data, instead of the default.
     pub data_threads: Option<usize>,
+    /// The bytes that one pass through a file leaves in the kernel's cache, instead of a quarter of the memory.
+    pub stream_cache_bytes: Option<u64>,
     /// Users whose numbers differ between this machine and the cluster.
     pub uids: IdMap,
     /// Groups whose numbers differ between this machine and the cluster.

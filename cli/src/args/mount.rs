@@ -21,7 +21,7 @@ pub struct MountArgs {
     /// `reflink`, `shared_mmap`, `subdir=PATH`, `uid=LOCAL[:CLUSTER]`, `gid=LOCAL[:CLUSTER]`, `idmap`, `cache_bytes=SIZE`,
     /// `wait[=DURATION]`, `credential=FILE`, `http=HOST:PORT`, `http_name=HOST`, `http_cert=FILE`, `log_file=PATH`,
     /// `guard`, `stop_wait=DURATION`, `df_shared`, `data_threads=COUNT`, `cache_dir=DIR`, `cache_dir_bytes=SIZE`,
-    /// `remount`.
+    /// `stream_cache_bytes=SIZE`, `remount`.
     #[arg(short, long, value_name = "OPTION,…", value_delimiter = ',')]
     pub options: Vec<String>,
     /// Return once mounted, and keep serving in the background.
@@ -210,6 +210,9 @@ impl MountArgs {
                     options.cache_dir_bytes = Some(parse_cache_dir_bytes(size).map_err(in_option)?)
                 }
                 ("data_threads", count) => options.data_threads = Some(parse_data_threads(count).map_err(in_option)?),
+                ("stream_cache_bytes", size) => {
+                    options.stream_cache_bytes = Some(size::parse(size).map_err(in_option)?)
+                }
                 ("uid", ids) => options.uids.0.push(parse_ids(ids, rustix::process::geteuid().as_raw())?),
                 ("gid", ids) => options.gids.0.push(parse_ids(ids, rustix::process::getegid().as_raw())?),
                 _ if option == "wait" => options.wait = Duration::MAX,

@@ -135,6 +135,12 @@ impl Processes {
             && (theirs == procfs::read("self", "uid_map").unwrap_or_default() || maps_user(&theirs, owner))
     }
 
+    /// Returns false if `/proc` shows that the process of a thread has mapped no file with this inode number.
+    pub fn may_map(&self, pid: u32, ino: u64) -> bool {
+        let is_mapping = |line: &str| line.split_ascii_whitespace().nth(4).and_then(|it| it.parse().ok()) == Some(ino);
+        !self.shows(pid) || procfs::read(pid, "maps").map_or(true, |maps| maps.lines().any(is_mapping))
+    }
+
     /// Returns what a thread does. A thread that `/proc` does not show counts as asleep.
     pub fn activity(&self, pid: u32) -> Activity {
         match self.status(pid).and_then(|status| status.state()) {

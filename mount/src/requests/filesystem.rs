@@ -278,7 +278,7 @@ impl Filesystem for MountedFilesystem {
         // The kernel names an owner only for reads that bypass its pages.
         let fills_pages = owner.is_none();
         if fills_pages {
-            self.0.kernel.pages(|pages| pages.note_fill(ino.0));
+            self.0.note_fill(ino, request.pid(), offset..offset.saturating_add(size.into()));
         }
         let is_large = size >= STREAM_READ_BYTES;
         let target = Target { is_direct: has_direct_flag(flags), is_large, ..target(Read, ino, &[]) };

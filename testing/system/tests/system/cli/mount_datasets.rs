@@ -11,6 +11,11 @@ fn r134_streams_keep_their_bytes_with_and_without_threads() {
 }
 
 #[test]
+fn r182_a_long_pass_leaves_few_pages() {
+    run_script(include_str!("mount_datasets/r182_a_long_pass_leaves_few_pages.sh"));
+}
+
+#[test]
 fn r135_the_kernel_serves_a_mounted_snapshot() {
     let script = include_str!("mount_datasets/r135_the_kernel_serves_a_mounted_snapshot.sh");
     run_script(&format!("{HELPERS}{script}"));
