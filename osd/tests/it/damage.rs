@@ -186,3 +186,36 @@ async fn r65_a_scrub_replaces_wrong_content_with_right_checksums_on_any_copy() {
     }
     assert_eq!(cluster.objects().read(object(0), 0, 0, 10).await.unwrap(), "xxxxxxxxxx");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn i10_an_object_without_a_good_copy_fails_alone_and_can_be_deleted() {
+    let (cluster, engines, pg, objects) = three_with_an_object().await;
+    let config = cluster.map.current().pgs[&pg].config;
+    assert!(engines.iter().all(|engine| engine.corrupt_block(pg, key(0), 0)));
+    for outcome in within(futures_util::future::join_all((0..8).map(|at| objects.read(object(0), 0, at, 5)))).await {
+        assert_eq!(outcome.unwrap_err().reason, Reason::Corrupt);
+    }
+    assert_eq!(within(objects.read(object(0), 0, 150_000, 1)).await.unwrap(), "x");
+    within(objects.trim(object(0), 1, TrimKind::Delete, 0, 0)).await.unwrap();
+    let map = cluster.mon.get_map(pando_proto::Epoch(0)).await.unwrap();
+    assert_eq!(map.pgs[&pg].config, config);
+    cluster.assert_members_equal(&map);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn i10_objects_that_each_have_one_good_copy_are_repaired_by_their_reads() {
+    let (cluster, engines, pg, objects) = three_with_an_object().await;
+    let map = cluster.map.current();
+    let indexes = Vec::from_iter((0..).filter(|index| map.pg_of_object(DATA_POOL, Ino(9), *index) == pg).take(3));
+    for (good, index) in indexes.iter().enumerate() {
+        objects.write(object(*index), 0, 0, Bytes::from(vec![b'x'; 200_000])).await.unwrap();
+        assert!((0..3).all(|number| number == good || engines[number].corrupt_block(pg, key(*index), 0)));
+    }
+    for index in &indexes {
+        assert_eq!(within(objects.read(object(*index), 0, 0, 5)).await.unwrap(), "xxxxx");
+    }
+    // Only the objects that the primary could not read are repaired.
+    let is_readable = |index: &&u64| engines.iter().all(|engine| engine.read(pg, key(**index), 0, 5).is_ok());
+    assert_eq!(indexes.iter().filter(is_readable).count(), 2);
+    assert_eq!(cluster.mon.get_map(pando_proto::Epoch(0)).await.unwrap().pgs[&pg].config, map.pgs[&pg].config);
+}

@@ -1,4 +1,5 @@
-//! One step of a scrub at the primary: all members read the same page, and a good copy replaces the others (R65).
+//! One step of a scrub at the primary: all members read the same page, and a good copy replaces the others (R65). A
+//! client's read of a damaged object causes the same step (I10).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,14 +14,15 @@ use super::{Pg, Primary, Role, Stage, install_changes};
 use crate::message::{Page, PageQuery, PageRange};
 use crate::request::{Action, Token};
 use crate::scrub::{Answer, ScrubOutcome, choose_good, is_outvoted, judge};
-use crate::{Body, Change};
+use crate::{Body, Change, ObjectKey};
 
 /// Ticks after which a step ends without all answers.
 const MAX_TICKS: u8 = 20;
 
 /// A step that is under way.
 pub(super) struct Inspection {
-    token: Token,
+    /// The token of the scrubber; `None` in a repair for the reads of clients.
+    token: Option<Token>,
     query: PageQuery,
     /// The ticket of the reads; `None` until they have begun.
     ticket: Option<u64>,
@@ -31,6 +33,10 @@ pub(super) struct Inspection {
 }
 
 impl Inspection {
+    fn is_for_reads(&self) -> bool {
+        self.token.is_none()
+    }
+
     /// Returns whether the step may end with a repair. New writes wait for such a step.
     pub fn repairs(&self) -> bool {
         matches!(self.query, PageQuery::Range { content: true, .. })
@@ -40,6 +46,10 @@ impl Inspection {
 impl Primary {
     fn members(&self) -> impl Iterator<Item = OsdId> {
         self.peers.iter().filter(|(_, peer)| peer.is_member).map(|(osd, _)| *osd)
+    }
+
+    fn repairs_for_reads(&self) -> bool {
+        self.inspection.as_ref().is_some_and(Inspection::is_for_reads)
     }
 
     fn may_inspect(&self) -> bool {
@@ -54,10 +64,28 @@ impl Pg {
     /// Begins to check the page at a cursor, or to repair a range whose content the query asks for. An
     /// [`Action::Scrubbed`] follows, unless the configuration changes or the next step begins.
     pub fn scrub(&mut self, token: Token, query: PageQuery) {
-        let may_write = !self.has_too_few_members();
-        let Some(primary) = self.primary().filter(|primary| primary.may_inspect() && may_write) else {
+        if !self.may_repair() || self.primary().is_some_and(|primary| primary.repairs_for_reads()) {
             return self.actions.push(Action::Scrubbed(token, ScrubOutcome::Busy));
-        };
+        }
+        self.inspect(Some(token), query);
+    }
+
+    /// Returns true if all members can take part in a step, and in its write.
+    pub(super) fn may_repair(&mut self) -> bool {
+        !self.has_too_few_members() && self.primary().is_some_and(|primary| primary.may_inspect())
+    }
+
+    /// Begins to repair an object that a client cannot read, unless such a repair runs. The scrubber repeats its step.
+    pub(super) fn repair_for_reads(&mut self, object: ObjectKey) {
+        let Some(primary) = self.primary().filter(|primary| !primary.repairs_for_reads()) else { return };
+        if let Some(token) = primary.inspection.take().and_then(|step| step.token) {
+            self.actions.push(Action::Scrubbed(token, ScrubOutcome::Busy));
+        }
+        self.inspect(None, PageQuery::Range { range: PageRange::of_object(object), content: true });
+    }
+
+    fn inspect(&mut self, token: Option<Token>, query: PageQuery) {
+        let Some(primary) = self.primary() else { return };
         primary.inspection =
             Some(Inspection { token, query, ticket: None, read_after: 0, answers: BTreeMap::new(), ticks: 0 });
         primary.recount_write_blockers();
@@ -103,19 +131,19 @@ impl Pg {
         let own = step.answers.keys().position(|osd| *osd == me).unwrap_or_default();
         let answers: Vec<Answer> = step.answers.into_values().collect();
         let is_wrong = || choose_good(&answers).is_ok_and(|(good, _)| is_outvoted(&answers[own], good));
-        let outcome = match step.query {
+        let outcome = match &step.query {
             PageQuery::Range { .. } if repairs && self.stored.position.seq == step.read_after && is_wrong() => {
                 // The headers, fences and windows in memory may stem from the wrong content.
                 self.step_down_damaged(Unreadable::Bytes);
                 ScrubOutcome::Busy
             }
-            PageQuery::Range { range, .. } if repairs => self.repair(&range, &answers, step.read_after),
+            PageQuery::Range { range, .. } if repairs => self.repair(range, &answers, step.read_after),
             _ => {
                 let is_changed = |page: &Page| self.is_overtaken(&page.range, step.read_after);
                 judge(&answers, answers.iter().flatten().any(is_changed))
             }
         };
-        self.end_inspection(step.token, outcome);
+        self.end_inspection(step.token, &step.query, outcome);
     }
 
     /// Replaces a range on all copies by one ordinary write.
@@ -148,17 +176,21 @@ impl Pg {
         let Some(step) = &mut primary.inspection else { return };
         step.ticks += 1;
         if step.ticks > MAX_TICKS || !may_continue {
-            let token = step.token;
-            self.end_inspection(token, ScrubOutcome::Busy);
+            let (token, query) = (step.token, step.query.clone());
+            self.end_inspection(token, &query, ScrubOutcome::Busy);
         }
     }
 
-    fn end_inspection(&mut self, token: Token, outcome: ScrubOutcome) {
+    fn end_inspection(&mut self, token: Option<Token>, query: &PageQuery, outcome: ScrubOutcome) {
         if let Some(primary) = self.primary() {
             primary.inspection = None;
             primary.recount_write_blockers();
         }
-        self.actions.push(Action::Scrubbed(token, outcome));
+        match (token, query) {
+            (Some(token), _) => self.actions.push(Action::Scrubbed(token, outcome)),
+            (None, PageQuery::Range { range, .. }) => self.retry_after_repair(range, &outcome),
+            (None, PageQuery::From { .. }) => {}
+        }
         self.run_queued();
     }
 }

@@ -1,11 +1,14 @@
-//! Own content that the primary needs and cannot read. The primary tries again if that may help. If not, a member with
-//! the same content becomes primary and replaces this copy (I10).
+//! Own content that the primary needs and cannot read. The primary tries again if that may help, and repairs a damaged
+//! object from the other members. Otherwise a member with the same content becomes primary and replaces this copy (I10).
 
+use pando_proto::mon::DamageCause;
 use pando_proto::{Error, Reason};
 
 use super::peers::State;
 use super::{Damage, Pg, Primary, Role, Stage};
-use crate::request::{Action, Load, Token, Verdict};
+use crate::message::PageRange;
+use crate::request::{Action, Load, Reads, Token, Verdict};
+use crate::scrub::ScrubOutcome;
 
 /// After this many failed reads, one per tick, the copy counts as damaged.
 const MAX_READ_FAILURES: u8 = 3;
@@ -19,6 +22,18 @@ pub(super) struct RetryState {
     failures: u8,
     /// The read is repeated at the next tick.
     is_waiting: bool,
+    repair: Repair,
+}
+
+/// The repair of the object that a client's read needs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Repair {
+    #[default]
+    Untried,
+    /// If the read fails again, another primary may still help.
+    Tried,
+    /// No member has a good copy. If each stepped down in turn, the last one could neither write nor fill the others.
+    Impossible,
 }
 
 /// The kind of damage.
@@ -81,7 +96,28 @@ impl Pg {
         // A new write may replace the damaged content.
         read.blocks_writes = false;
         let mut reading = read.reading;
-        let is_final = self.must_report_error(error, Unreadable::Bytes, &mut reading);
+        let damaged_object = match read.reads {
+            Reads::Object(object) if error.reason == Reason::Corrupt => Some(object),
+            _ => None,
+        };
+        let to_repair = damaged_object.filter(|_object| {
+            let has_chance = reading.repair == Repair::Untried && reading.failures < MAX_READ_FAILURES;
+            has_chance && self.configuration.members.len() > 1
+        });
+        let is_final = match to_repair {
+            Some(object) => {
+                reading.is_waiting = true;
+                if self.may_repair() {
+                    self.repair_for_reads(object);
+                } else {
+                    reading.failures += 1;
+                }
+                false
+            }
+            None => {
+                reading.repair == Repair::Impossible || self.must_report_error(error, Unreadable::Bytes, &mut reading)
+            }
+        };
         let Some(primary) = self.primary() else { return Verdict::Drop };
         if is_final {
             primary.reads.remove(&token);
@@ -91,6 +127,28 @@ impl Pg {
         primary.recount_write_blockers();
         self.run_queued();
         if is_final { Verdict::Send } else { Verdict::Drop }
+    }
+
+    /// Repeats the failed reads after the repair of a range. Those of other objects have waited for their turn.
+    pub(super) fn retry_after_repair(&mut self, range: &PageRange, outcome: &ScrubOutcome) {
+        let Some(primary) = self.primary() else { return };
+        let mut due = Vec::new();
+        for (token, read) in &mut primary.reads {
+            let Reads::Object(object) = read.reads else { continue };
+            if read.reading.take_due().is_none() {
+                continue;
+            }
+            due.push(*token);
+            match outcome {
+                _ if !range.contains_object(object) => {}
+                ScrubOutcome::Busy => read.reading.failures = read.reading.failures.saturating_add(1),
+                ScrubOutcome::Damaged(DamageCause::NoGoodCopy | DamageCause::CopiesDiffer) => {
+                    read.reading.repair = Repair::Impossible;
+                }
+                _ => read.reading.repair = Repair::Tried,
+            }
+        }
+        due.into_iter().for_each(|token| self.try_read(token));
     }
 
     /// At a tick, repeats the reads that have failed.
