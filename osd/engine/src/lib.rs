@@ -145,7 +145,7 @@ pub enum EngineError {
     #[error("storage engine failed: {0}")]
     Io(String),
     /// A checksum does not match (I10): the bytes on disk are not those that were written.
-    #[error("stored bytes of {what} are corrupt: restore this copy from another replica")]
+    #[error("stored bytes of {what} are corrupt: `pando scrub start` repairs them if a good copy exists")]
     Corrupt {
         /// Record key or object block.
         what: String,
@@ -353,6 +353,11 @@ pub fn open(kind: EngineKind, dir: &Path, options: &EngineOptions) -> Result<(Ar
     }
     let directory = Directory::open(dir, kind, options.cluster)?;
     let path = directory.path().to_owned();
+    if disk::disk_usage(&path)?.total_bytes == 0 {
+        let error =
+            "its file system reports no size, so it would always count as full: use one that does, such as ext4";
+        return Err(DirectoryError::Io { dir: path, error: error.to_owned() }.into());
+    }
     let options = options.clone();
     let open = move || -> Result<Box<dyn Engine>> {
         Ok(match kind {

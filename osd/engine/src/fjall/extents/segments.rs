@@ -40,7 +40,7 @@ const MAX_OPEN_FILES: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 /// Pages of one system call. Each may need two buffers, and Linux takes 1,024.
 const MAX_PAGES_PER_WRITE: usize = 512;
 /// Runs of pages that one sync sends to the disk, at most. A write of the log waits behind all of them.
-const MAX_RUNS_PER_SYNC: usize = 32;
+const MAX_RUNS_PER_SYNC: usize = 128;
 
 static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
