@@ -17,6 +17,8 @@ use pando_rpc::pipe::{Pipe, pipe};
 use pando_rpc::queue;
 use parking_lot::Mutex;
 use prost::Message as _;
+use rustc_hash::FxHashMap;
+use tokio::sync::oneshot;
 use tonic::service::Interceptor as _;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
@@ -27,12 +29,12 @@ use crate::connections::{PIPE_CAPACITY, WRITE_DATA_FIELD};
 const CALLS_BEFORE_STREAM: u32 = 16;
 /// Further calls are unary ones. An OSD stops reading a stream with more open calls, which may all wait for one group.
 const MAX_OPEN_CALLS: usize = 768;
-/// Larger calls have fewer places, because a call that has timed out still has to leave before its repetition.
-const MAX_OPEN_BYTES: u64 = 12 << 20;
+/// Calls above this size are *medium* ones. An OSD that names no limit, as those of release 0.6, takes none of them.
+const MAX_SMALL_BYTES: u64 = 16 << 10;
+/// Further medium calls are unary ones, because each later call of the stream waits behind these bytes.
+const MAX_OPEN_MEDIUM_BYTES: u64 = 4 << 20;
 /// A frame ends at this size, because the OSD begins no request before the last byte.
 const FRAME_BYTES: usize = 1 << 20;
-/// The largest call in the stream of an OSD that names no limit, as those of release 0.6 do.
-const UNNAMED_LIMIT_BYTES: u64 = 16 << 10;
 /// The numbers of the fields that lead from a frame to a write.
 const FRAME_REQUESTS: u32 = 1;
 const REQUEST_WRITE: u32 = 2;
@@ -40,12 +42,37 @@ const IDLE_TIME: Duration = Duration::from_secs(2);
 
 type ObjectPipe = Pipe<object_request::Call, object_reply::Result>;
 
+type Reply = oneshot::Receiver<Result<object_reply::Result, Error>>;
+
 enum Phase {
     /// No stream is open. The number counts the small unary calls.
     Closed(u32),
     Opening,
-    /// The number is the size of the largest call that the OSD accepts.
-    Open(ObjectPipe, u64),
+    Open(OpenStream),
+}
+
+struct OpenStream {
+    pipe: ObjectPipe,
+    /// The size of the largest call that the OSD accepts.
+    limit_bytes: u64,
+    /// The sizes of the medium calls without a reply, by their ids. Their callers may have given up.
+    medium: FxHashMap<u64, u64>,
+}
+
+impl OpenStream {
+    /// Sends a call, if the stream has room for it.
+    fn start(&mut self, id: u64, bytes: u64, call: impl FnOnce() -> object_request::Call) -> Option<Reply> {
+        let is_medium = bytes > MAX_SMALL_BYTES;
+        let is_crowded = is_medium && self.medium.values().sum::<u64>() + bytes > MAX_OPEN_MEDIUM_BYTES;
+        if is_crowded || bytes > self.limit_bytes || self.pipe.in_flight() >= MAX_OPEN_CALLS {
+            return None;
+        }
+        let reply = self.pipe.start(id, call()).ok()?;
+        if is_medium {
+            self.medium.insert(id, bytes);
+        }
+        Some(reply)
+    }
 }
 
 /// See the [module](self).
@@ -77,9 +104,7 @@ impl ObjectStream {
         call: impl FnOnce() -> object_request::Call,
         connect: impl FnOnce() -> (Channel, ClusterStamp),
     ) -> Option<Result<object_reply::Result, Status>> {
-        let pipe = self.pipe(bytes, connect)?;
-        let reply = pipe.start(self.next_id.fetch_add(1, Ordering::Relaxed), call()).ok()?;
-        Some(match reply.await {
+        Some(match self.start(bytes, call, connect)?.await {
             Ok(Ok(object_reply::Result::Error(status))) => Err(Error::from_rpc_status(status).to_tonic()),
             Ok(Ok(answer)) => Ok(answer),
             // A status without details counts as one of the transport, and leaves the outcome open.
@@ -87,15 +112,16 @@ impl ObjectStream {
         })
     }
 
-    /// Returns the open stream, or counts a unary call.
-    fn pipe(self: &Arc<Self>, bytes: u64, connect: impl FnOnce() -> (Channel, ClusterStamp)) -> Option<ObjectPipe> {
+    /// Sends a call in the open stream, or counts a unary call.
+    fn start(
+        self: &Arc<Self>,
+        bytes: u64,
+        call: impl FnOnce() -> object_request::Call,
+        connect: impl FnOnce() -> (Channel, ClusterStamp),
+    ) -> Option<Reply> {
         let mut phase = self.phase.lock();
         match &mut *phase {
-            Phase::Open(pipe, limit) => {
-                let open = pipe.in_flight();
-                let has_room = open < MAX_OPEN_CALLS && open as u64 * bytes < MAX_OPEN_BYTES;
-                return (has_room && bytes <= *limit).then(|| pipe.clone());
-            }
+            Phase::Open(open) => return open.start(self.next_id.fetch_add(1, Ordering::Relaxed), bytes, call),
             Phase::Opening => {}
             Phase::Closed(calls) if *calls < CALLS_BEFORE_STREAM => *calls += 1,
             Phase::Closed(_) => {
@@ -120,7 +146,13 @@ async fn run(guard: CloseGuard, (channel, mut stamp): (Channel, ClusterStamp)) -
         bulk::open(channel, "/pando.osd.v1.ObjectService/Stream", request).await?.into_parts();
     let limit = metadata.get(STREAMED_BYTES_HEADER).and_then(|limit| limit.to_str().ok()?.parse().ok());
     match guard.0.upgrade() {
-        Some(stream) => *stream.phase.lock() = Phase::Open(calls, limit.unwrap_or(UNNAMED_LIMIT_BYTES)),
+        Some(stream) => {
+            *stream.phase.lock() = Phase::Open(OpenStream {
+                pipe: calls,
+                limit_bytes: limit.unwrap_or(MAX_SMALL_BYTES),
+                medium: FxHashMap::default(),
+            })
+        }
         None => return Ok(()),
     }
     loop {
@@ -128,6 +160,11 @@ async fn run(guard: CloseGuard, (channel, mut stamp): (Channel, ClusterStamp)) -
             if replies.is_idle() { return Ok(()) } else { continue }
         };
         let Some(frame) = frame? else { return Ok(()) };
+        if let Some(stream) = guard.0.upgrade()
+            && let Phase::Open(open) = &mut *stream.phase.lock()
+        {
+            frame.replies.iter().for_each(|reply| _ = open.medium.remove(&reply.id));
+        }
         for reply in frame.replies {
             let Some(result) = reply.result else { return Ok(()) };
             replies.complete(reply.id, Ok(result));
@@ -159,15 +196,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn r134_a_call_uses_the_stream_only_within_the_limits_of_the_osd_and_of_the_open_bytes() {
-        let stream = ObjectStream::new();
-        let (calls, _requests, _replies) = pipe(PIPE_CAPACITY, MAX_OBJECT_FRAME_REQUESTS);
-        let takes = |bytes| stream.pipe(bytes, || unreachable!()).is_some();
-        *stream.phase.lock() = Phase::Open(calls.clone(), UNNAMED_LIMIT_BYTES);
-        assert_eq!([takes(16 << 10), takes(115_000)], [true, false]);
-        *stream.phase.lock() = Phase::Open(calls.clone(), 200_000);
-        assert!(takes(115_000));
-        (0..110).for_each(|id| drop(calls.start(id, object_request::Call::Read(Default::default()))));
-        assert_eq!([takes(16 << 10), takes(115_000)], [true, false]);
+    fn r134_medium_calls_use_the_stream_only_within_the_limits_of_the_osd_and_of_the_open_bytes() {
+        for (limit_bytes, expected) in [(MAX_SMALL_BYTES, 0), (200_000, 36)] {
+            let (pipe, _requests, _replies) = pipe(PIPE_CAPACITY, MAX_OBJECT_FRAME_REQUESTS);
+            let mut open = OpenStream { pipe, limit_bytes, medium: FxHashMap::default() };
+            let mut takes =
+                |id, bytes| open.start(id, bytes, || object_request::Call::Read(Default::default())).is_some();
+            assert_eq!((0..100).filter(|id| takes(*id, 115_000)).count(), expected);
+            assert!(takes(100, MAX_SMALL_BYTES));
+        }
     }
 }

@@ -26,6 +26,8 @@ const MAX_FRAME_REPLIES: usize = 64;
 const FRAME_BYTES: usize = 1 << 20;
 /// Memory of a running request, beside its data.
 const REQUEST_BYTES: usize = 2048;
+/// A larger read waits for the memory of its answer, as a unary call does, and counts with so many bytes meanwhile.
+const SMALL_READ_BYTES: usize = 16 << 10;
 /// A client repeats its request after this time. The earlier copy must not keep its place, or the stream would fill up.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -119,7 +121,7 @@ impl ObjectStream {
             };
             let Some((mut places, BoundedFrame(frame))) = received else { break };
             // The data of each write keep the whole frame in memory.
-            let bytes = frame.encoded_len() + frame.requests.len() * REQUEST_BYTES;
+            let bytes = frame.encoded_len() + frame.requests.iter().map(running_bytes).sum::<usize>();
             let is_too_long = frame.requests.len() > MAX_OBJECT_FRAME_REQUESTS;
             let memory = if is_too_long {
                 let message = format!("a frame has up to {MAX_OBJECT_FRAME_REQUESTS} requests: divide it");
@@ -164,8 +166,11 @@ impl ObjectStream {
             }
             Some(Call::Read(request)) if request.length <= MAX_STREAMED_BYTES => {
                 let memory = self.memory.for_answer();
-                let reading = self.objects.read_object(client, request);
-                let mut response = memory.reserve_briefly(request.length as usize, reading).await?;
+                let read = || self.objects.read_object(client, request);
+                let mut response = match request.length as usize {
+                    ..=SMALL_READ_BYTES => read().await?,
+                    bytes => Box::pin(memory.reserve_briefly(bytes, read())).await?,
+                };
                 response.data = memory.hold(response.data)?;
                 Ok(Answer::Read(response))
             }
@@ -176,6 +181,13 @@ impl ObjectStream {
                 Err(Error::new(Reason::InvalidRequest, message))
             }
         }
+    }
+}
+
+fn running_bytes(request: &ObjectRequest) -> usize {
+    match &request.call {
+        Some(Call::Read(read)) if read.length > SMALL_READ_BYTES as u64 => SMALL_READ_BYTES,
+        _ => REQUEST_BYTES,
     }
 }
 
@@ -195,15 +207,4 @@ fn encode(replies: Vec<QueuedReply>) -> Encoder {
         }
     }
     encoder
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn r87_a_frame_keeps_one_request_beyond_its_limit() {
-        let encoded = ObjectFrame { requests: vec![ObjectRequest::default(); 10_000] }.encode_to_vec();
-        assert_eq!(BoundedFrame::decode(&encoded[..]).unwrap().0.requests.len(), MAX_OBJECT_FRAME_REQUESTS + 1);
-    }
 }

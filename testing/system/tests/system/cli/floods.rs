@@ -99,6 +99,33 @@ impl Victim {
         channel.call(request.body(Body::new(body)).unwrap()).await.ok()
     }
 
+    /// Returns the read of a whole object.
+    async fn object_read(&self) -> osd::ReadRequest {
+        let map = self.client.map();
+        let ino = self.client.metadata("/large").await.unwrap().ino();
+        let object = Some(osd::ObjectId { pool: map.data_pool().0, ino, index: 0, vintage: None });
+        let map_epoch = map.epoch.0;
+        let mut rank = namespace_service_client::NamespaceServiceClient::new(self.connect("rank"));
+        let found = rank.read_file(ReadFileRequest { target: target("large"), ..Default::default() }).await;
+        let generation = found.unwrap().into_inner().placement.unwrap().generation;
+        osd::ReadRequest { object, length: OBJECT_BYTES as u64, map_epoch, generation, ..Default::default() }
+    }
+
+    /// Floods the streams of an OSD with reads of this length.
+    async fn flood_streams(&self, length: u64) {
+        let small = osd::ReadRequest { length, ..self.object_read().await };
+        let request = |id| osd::ObjectRequest { id, call: Some(osd::object_request::Call::Read(small)) };
+        let frames = vec![encode(&osd::ObjectFrame { requests: (0..128).map(request).collect() }); 16];
+        let channels = Vec::from_iter((0..CONNECTIONS).map(|_| self.connect("osd")));
+        let stream = |channel: &Channel| {
+            self.call(channel.clone(), "/pando.osd.v1.ObjectService/Stream", stream::iter(frames.clone()))
+        };
+        let _unread = await_quiet(channels.iter().cycle().take(FLOOD_BYTES >> 24).map(stream)).await;
+        // A read through the SDK shows that the OSD has worked off the flood, or still serves beside it.
+        wait_until_async("a read beside the streams", async || self.client.read("/large").await.is_ok()).await;
+        self.check_memory("osd", "streams");
+    }
+
     fn check_memory(&self, daemon: &str, flood: &str) {
         let peak = self.site.peak_memory(daemon);
         println!("{flood}: {} MiB", peak >> 20);
@@ -208,30 +235,32 @@ async fn r87_a_rank_keeps_its_memory_in_floods_of_sessions() {
 #[ignore = "slow: .ci/soak runs it"]
 async fn r87_an_osd_keeps_its_memory_in_floods_of_calls() {
     let victim = Victim::start().await;
-    let map = victim.client.map();
-    let ino = victim.client.metadata("/large").await.unwrap().ino();
-    let object = Some(osd::ObjectId { pool: map.data_pool().0, ino, index: 0, vintage: None });
-    let map_epoch = map.epoch.0;
-    let mut rank = namespace_service_client::NamespaceServiceClient::new(victim.connect("rank"));
-    let found = rank.read_file(ReadFileRequest { target: target("large"), ..Default::default() }).await;
-    let generation = found.unwrap().into_inner().placement.unwrap().generation;
-    let read = osd::ReadRequest { object, length: OBJECT_BYTES as u64, map_epoch, generation, ..Default::default() };
+    let read = victim.object_read().await;
+    let osd::ReadRequest { object, map_epoch, generation, .. } = read;
     victim.flood("osd", "/pando.osd.v1.ObjectService/Read", read, OBJECT_BYTES).await;
-    let small = osd::ReadRequest { length: pando_proto::MAX_STREAMED_BYTES, ..read };
-    let request = |id| osd::ObjectRequest { id, call: Some(osd::object_request::Call::Read(small)) };
-    let frames = vec![encode(&osd::ObjectFrame { requests: (0..128).map(request).collect() }); 16];
-    let channels = Vec::from_iter((0..CONNECTIONS).map(|_| victim.connect("osd")));
-    let stream = |channel: &Channel| {
-        victim.call(channel.clone(), "/pando.osd.v1.ObjectService/Stream", stream::iter(frames.clone()))
-    };
-    let unread = await_quiet(channels.iter().cycle().take(FLOOD_BYTES >> 24).map(stream)).await;
-    // A read through the SDK shows that the OSD has worked off the flood, or still serves beside it.
-    wait_until_async("a read beside the streams", async || victim.client.read("/large").await.is_ok()).await;
-    victim.check_memory("osd", "streams");
-    drop(unread);
+    victim.flood_streams(16 << 10).await;
     let session = victim.client.id().0;
     let mutation = Some(osd::Mutation { session, sequence: 100, generation, map_epoch, ..Default::default() });
     let write =
         osd::WriteRequest { object, mutation, offset: 0, data: noise(1, OBJECT_BYTES).into(), ..Default::default() };
     victim.flood("osd", "/pando.osd.v1.ObjectService/Write", write, OBJECT_BYTES).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/soak runs it"]
+async fn r87_an_osd_keeps_its_memory_in_streams_of_the_largest_reads() {
+    Victim::start().await.flood_streams(pando_proto::MAX_STREAMED_BYTES).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: .ci/run runs it"]
+async fn r87_an_osd_does_not_decode_millions_of_empty_requests() {
+    let victim = Victim::start().await;
+    // Each request is an empty field 1.
+    let requests = [0x0a, 0].repeat(pando_proto::MAX_MESSAGE_BYTES / 2);
+    let frame = [&[0][..], &(requests.len() as u32).to_be_bytes(), &requests].concat();
+    let call = victim.call(victim.connect("osd"), "/pando.osd.v1.ObjectService/Stream", stream::iter([frame.into()]));
+    let answer = call.await.unwrap().into_body().collect().await.unwrap().to_bytes();
+    assert!(String::from_utf8_lossy(&answer).contains("a frame has up to 128 requests"));
+    assert!(victim.site.peak_memory("osd") < MEMORY_CAP / 3);
 }
