@@ -37,6 +37,9 @@ class GrowingReadAhead(BaseCache):  # type: ignore[misc]
         if start >= stop:
             return b""
         end = self._start + len(self._data)
+        if stop - start >= _MAX_AHEAD_BYTES and not self._start <= start < end:
+            # Such a read gets nothing ahead, so the cache would only copy it.
+            return self.fetcher(start, stop)
         if not self._start <= start <= stop <= end:
             # Keep what the program may still want of the old bytes, and fetch those behind them.
             reads_on = self._start <= start <= end and bool(self._data)

@@ -124,6 +124,13 @@ class Writer(AbstractBufferedFile):  # type: ignore[misc]
         if type(data) is bytes and self.loc == self._end and self.buffer.tell() == end_in_buffer < self.blocksize - len(data):
             self.loc = self._end = self.loc + self.buffer.write(data)
             return len(data)
+        is_block = type(data) is bytes and self.blocksize <= len(data) <= self.DEFAULT_BLOCK_SIZE
+        if is_block and self.loc == self._end == self.offset and self.mode != "ab":
+            # An empty buffer takes a whole block without a copy.
+            self.buffer = io.BytesIO(data)
+            self.loc = self._end = self.loc + len(data)
+            self._send()
+            return len(data)
         view = memoryview(data)
         # An append stays in one piece, so that no other program gets in between.
         if view.nbytes <= self.blocksize or self.mode == "ab":

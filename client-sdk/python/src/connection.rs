@@ -164,7 +164,7 @@ impl Connection {
     ) -> Results<'py> {
         let files: Vec<_> = files
             .into_iter()
-            .map(|(path, data)| (PathBuf::from(path), Bytes::copy_from_slice(data.as_bytes())))
+            .map(|(path, data)| (PathBuf::from(path), pando_rpc::buffer::Buffer::copy_of(data.as_bytes())))
             .collect();
         let creation = Creation { makes_parents };
         let write = move |client: Client, files: Arc<Vec<(PathBuf, Bytes)>>| async move {
