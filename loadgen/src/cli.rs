@@ -141,8 +141,8 @@ pub(crate) struct ClusterArgs {
     /// Largest file stored with its inode, in bytes [default: the cluster's setting].
     #[arg(long, value_parser = size::parse)]
     inline_limit: Option<u64>,
-    /// Size of the objects of larger files, in bytes [default: the cluster's setting].
-    #[arg(long, value_parser = size::parse)]
+    /// Only the workloads for large files have this option.
+    #[arg(skip)]
     object_size: Option<u64>,
     /// Directory for the cluster's data, in a subdirectory that is deleted afterwards [default: the system's temporary
     /// directory].
@@ -167,7 +167,6 @@ impl ClusterArgs {
             engine: self.engine,
             mds_cache_bytes: self.mds_cache_mib << 20,
             inline_limit: self.inline_limit,
-            object_size: self.object_size,
             data_pgs: ClusterOptions::suitable_data_pgs(self.osds, self.replicas),
             ..ClusterOptions::default()
         }
@@ -297,6 +296,9 @@ macro_rules! measure {
             TargetName::Pando(mons) => on_pando(&args.pando(mons))?,
             TargetName::Embedded => {
                 let embedded = Embedded::start(cluster.options())?;
+                if let Some(bytes) = cluster.object_size {
+                    embedded.set("object_size", bytes)?;
+                }
                 on_pando(&args.pando(embedded.mons()).called(cluster.label()))?
             }
         };
@@ -375,9 +377,10 @@ impl Cli {
             Command::RandomWrite(WithData { options, common }) => {
                 common.finish(&write_on_each_engine(&options, &common)?, random_write::page)
             }
-            Command::Fill(WithData { options, common }) => {
-                common.finish(&measure!(common.target, |target| fill::run(target, &options, &common)), fill::page)
-            }
+            Command::Fill(WithData { options, common }) => common.finish(
+                &measure!(common.target, common.cluster(), |target| fill::run(target, &options, &common)),
+                fill::page,
+            ),
             Command::Grow(args) => args.run(grow::run),
             Command::Cold(args) => args.run(cold::run),
             Command::Delay(args) => args.run(),
@@ -417,13 +420,19 @@ fn measure_part(words: &[OsString]) -> anyhow::Result<(Report, Page)> {
     Ok((report, page))
 }
 
+impl DataArgs {
+    fn cluster(&self) -> ClusterArgs {
+        ClusterArgs { object_size: self.object_size, ..self.target.cluster.clone() }
+    }
+}
+
 fn write_streams(options: &stream::Options, common: &DataArgs) -> anyhow::Result<Report> {
-    Ok(measure!(common.target, |target| stream::run(target, options, common)))
+    Ok(measure!(common.target, common.cluster(), |target| stream::run(target, options, common)))
 }
 
 fn write_on_each_engine(options: &random_write::Options, common: &DataArgs) -> anyhow::Result<Report> {
     let run = |engine| {
-        let cluster = ClusterArgs { engine, ..common.target.cluster.clone() };
+        let cluster = ClusterArgs { engine, ..common.cluster() };
         anyhow::Ok(measure!(common.target, cluster, |target| random_write::run(target, options, common)))
     };
     let mut report = run(options.engines.first().copied().unwrap_or(common.target.cluster.engine))?;

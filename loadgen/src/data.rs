@@ -31,6 +31,9 @@ pub struct DataArgs {
     /// Writes the report as a self-contained web page.
     #[arg(long, value_name = "FILE", value_parser = pando_grammar::path::parser())]
     pub(crate) html: Option<PathBuf>,
+    /// Size of the files' objects, in bytes [default: the cluster's setting].
+    #[arg(long, value_parser = pando_grammar::size::parse)]
+    pub(crate) object_size: Option<u64>,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
 }

@@ -134,8 +134,11 @@ impl LocalCluster {
             let started = started.map_err(|error| in_directory(&self.dir(&format!("osd.{osd}")), error))?;
             self.osds.insert(osd, started);
         }
-        for (name, value) in self.options.settings() {
-            self.admin.admin().set_setting(name, &value.to_string()).await?;
+        if let Some(limit) = self.options.inline_limit {
+            self.admin.admin().set_setting("inline_limit", &limit.to_string()).await?;
+        }
+        if let Some(millis) = self.options.lease_millis {
+            self.admin.admin().set_setting("lease_millis", &millis.to_string()).await?;
         }
         for rank in 0..self.options.mds {
             self.restart_mds(rank).await?;

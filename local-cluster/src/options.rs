@@ -40,8 +40,6 @@ pub struct Options {
     pub mon_port: u16,
     /// Value of the setting `inline_limit`, in bytes. `None` keeps the current value.
     pub inline_limit: Option<u64>,
-    /// Value of the setting `object_size`, in bytes. `None` keeps the current value.
-    pub object_size: Option<u64>,
     /// Value of the setting `lease_millis`. `None` keeps the current value.
     pub lease_millis: Option<u64>,
     /// Number of placement groups in the metadata pool. It is fixed when the cluster is created.
@@ -128,22 +126,13 @@ impl Options {
         let [metadata, data] = self.stores();
         Store::combine(&metadata, &data)?;
         // The mons would refuse these values too, but only after all daemons have started.
-        self.settings().try_for_each(|(name, value)| check_setting(name, value))
-    }
-
-    /// Returns the settings of the cluster that these options change.
-    pub(crate) fn settings(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
-        let all = [
-            (settings::INLINE_LIMIT, self.inline_limit),
-            (settings::OBJECT_SIZE, self.object_size),
-            (settings::LEASE_MILLIS, self.lease_millis),
-        ];
-        all.into_iter().filter_map(|(name, value)| Some((name, value?)))
+        check_setting(settings::INLINE_LIMIT, self.inline_limit)?;
+        check_setting(settings::LEASE_MILLIS, self.lease_millis)
     }
 }
 
-fn check_setting(name: &str, value: u64) -> Result<(), Error> {
-    let Some(known) = settings::find(name) else { return Ok(()) };
+fn check_setting(name: &str, value: Option<u64>) -> Result<(), Error> {
+    let (Some(value), Some(known)) = (value, settings::find(name)) else { return Ok(()) };
     if (known.min..=known.max).contains(&value) {
         return Ok(());
     }

@@ -34,6 +34,13 @@ impl Embedded {
         self.cluster.as_ref().map(|cluster| cluster.mon_addresses().join(",")).unwrap_or_default()
     }
 
+    /// Changes a setting of the cluster.
+    pub fn set(&self, name: &str, value: u64) -> anyhow::Result<()> {
+        let Some(cluster) = &self.cluster else { return Ok(()) };
+        self.runtime.block_on(cluster.admin().admin().set_setting(name, &value.to_string()))?;
+        Ok(())
+    }
+
     /// Returns the number of syncs of the first OSD's engine.
     pub fn syncs(&self) -> u64 {
         self.cluster.as_ref().and_then(|cluster| cluster.commit_stats(0)).map_or(0, |stats| stats.commits)
