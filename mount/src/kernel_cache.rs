@@ -303,6 +303,7 @@ impl KernelCache {
         move || {
             if !this.processes.may_map(thread, shown) {
                 let (start, length) = (range.start.cast_signed(), (range.end - range.start).cast_signed());
+                this.pages(|pages| pages.note_rival(ino));
                 this.notify_pages(ino, |kernel| kernel.inval_inode(this.to_kernel(ino), start, length));
             }
             this.page_changes.fetch_sub(1, Ordering::Relaxed);

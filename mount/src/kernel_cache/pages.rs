@@ -235,6 +235,13 @@ impl Pages {
         }
     }
 
+    /// Notes a notification that no change has caused. Like the answer to another thread, it may make the kernel ignore one.
+    pub fn note_rival(&mut self, ino: u64) {
+        if let Some(file) = self.get(ino) {
+            file.rival_checks = RIVAL_CHECKS;
+        }
+    }
+
     pub fn was_asked(&self, ino: u64) -> bool {
         self.open.get(&ino).is_some_and(|file| file.was_asked)
     }

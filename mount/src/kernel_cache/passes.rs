@@ -11,13 +11,15 @@ const MEMORY_DIVISOR: u64 = 4;
 const MAX_PASSES: NonZeroUsize = NonZeroUsize::new(64).unwrap();
 /// Pages are dropped in steps of this size. The newest ones stay, because the kernel has read ahead of the program.
 const STEP_BYTES: u64 = 16 << 20;
-/// A read within this distance of the end of a pass continues it. The kernel sends several at a time.
+/// The bytes that a pass may have left out in all, because the kernel sends several reads at a time.
 const MAX_GAP_BYTES: u64 = 1 << 20;
 
 struct Pass {
     /// The pages from here on are dropped next.
     drop_from: u64,
     end: u64,
+    /// The end that the pass would have without its gaps.
+    gapless_end: u64,
 }
 
 /// The newest passes, by their files and threads.
@@ -41,14 +43,19 @@ impl Passes {
 
     /// Notes that a thread fills pages. Returns the range whose pages the kernel should drop now.
     ///
-    /// The kernel asks only for pages that it lacks. So a pass ends at cached pages, and never drops those of others.
+    /// The kernel asks only for pages that it lacks. So a pass ends where other programs have filled the cache.
     pub fn note_fill(&mut self, ino: u64, thread: u32, range: Range<u64>) -> Option<Range<u64>> {
-        let new = || Pass { drop_from: range.start.saturating_add(self.kept_bytes), end: range.start };
+        let new = || Pass {
+            drop_from: range.start.saturating_add(self.kept_bytes),
+            end: range.start,
+            gapless_end: range.start,
+        };
         let pass = self.passes.get_or_insert_mut((ino, thread), new);
-        if range.start.abs_diff(pass.end) > MAX_GAP_BYTES {
+        if range.start.abs_diff(pass.gapless_end) > MAX_GAP_BYTES {
             *pass = new();
         }
         pass.end = pass.end.max(range.end);
+        pass.gapless_end += range.end - range.start;
         if pass.end.saturating_sub(pass.drop_from) < 2 * STEP_BYTES {
             return None;
         }
@@ -76,6 +83,11 @@ mod tests {
         assert_eq!(read(&mut passes, 1, 10..141), []);
         assert_eq!(read(&mut passes, 2, 500..600), []);
         assert_eq!(read(&mut passes, 1, 141..170), [110..126, 126..142]);
+    }
+
+    #[test]
+    fn r182_a_pass_spares_the_scattered_pages_of_others() {
+        assert_eq!(read(&mut Passes::new(Some(0)), 1, (0..1000).filter(|place| place % 10 != 0)), []);
     }
 
     #[test]

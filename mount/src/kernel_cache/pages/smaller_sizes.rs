@@ -253,6 +253,13 @@ mod tests {
     }
 
     #[test]
+    fn r182_a_reader_whose_pages_are_dropped_behind_it_loses_the_old_pages_first() {
+        let mut pages = recalled();
+        pages.note_rival(FILE);
+        assert_eq!(ask(&mut pages, 1, false), PageUpdate::Drop);
+    }
+
+    #[test]
     fn r111_a_seek_beside_another_thread_is_in_doubt_until_a_process_has_seen_the_size() {
         let mut pages = recalled();
         ask(&mut pages, 1, true);
