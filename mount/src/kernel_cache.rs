@@ -302,7 +302,8 @@ impl KernelCache {
         let this = Arc::clone(self);
         move || {
             if !this.processes.may_map(thread, shown) {
-                let (start, length) = (range.start.cast_signed(), (range.end - range.start).cast_signed());
+                let start = range.start.cast_signed();
+                let length = (range.end - range.start).cast_signed();
                 this.pages(|pages| pages.note_rival(ino));
                 this.notify_pages(ino, |kernel| kernel.inval_inode(this.to_kernel(ino), start, length));
             }

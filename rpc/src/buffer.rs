@@ -74,7 +74,8 @@ impl Buffer {
 
     /// Appends bytes. Once the buffer is large, its memory comes from the pool, and doubles when it is used up.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
-        let (old_length, length) = (self.length, self.length + bytes.len());
+        let old_length = self.length;
+        let length = old_length + bytes.len();
         if length < LARGE_BYTES && !self.is_pooled() {
             self.memory.extend_from_slice(bytes);
         } else {

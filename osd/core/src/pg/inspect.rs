@@ -176,7 +176,8 @@ impl Pg {
         let Some(step) = &mut primary.inspection else { return };
         step.ticks += 1;
         if step.ticks > MAX_TICKS || !may_continue {
-            let (token, query) = (step.token, step.query.clone());
+            let token = step.token;
+            let query = step.query.clone();
             self.end_inspection(token, &query, ScrubOutcome::Busy);
         }
     }
