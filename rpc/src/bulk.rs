@@ -66,14 +66,19 @@ pub(crate) fn success() -> HeaderMap {
     HeaderMap::from_iter([(Status::GRPC_STATUS, http::HeaderValue::from_static("0"))])
 }
 
-/// Encoded messages. Among the extensions of a server's response, they replace the stream of that response.
+/// Encoded messages. Among the extensions of a server's response, they replace the stream of that response. Among those
+/// of a request, they are the ones that [`divert`] has taken.
 #[derive(Clone)]
 pub struct BulkStream(Arc<Mutex<Body>>);
 
 impl BulkStream {
     /// Returns the stream of the messages of these encoders.
     pub fn new(messages: impl Stream<Item = Encoder> + Send + 'static) -> Self {
-        Self(Arc::new(Mutex::new(body_of(parts_of(messages), Some(success())))))
+        Self::of(body_of(parts_of(messages), Some(success())))
+    }
+
+    fn of(body: Body) -> Self {
+        Self(Arc::new(Mutex::new(body)))
     }
 
     pub(crate) fn into_body(self) -> Body {
@@ -135,10 +140,6 @@ async fn decode<M: Message + Default>(response: http::Response<Body>) -> Result<
     }
 }
 
-/// The body of a request, among its extensions.
-#[derive(Clone)]
-struct Diverted(Arc<Mutex<Body>>);
-
 /// Keeps the messages of a call from tonic, if its method is among `always`, or among `for_data` on a connection for data.
 /// The handler gets an empty message instead, and has to ask for the real ones with [`diverted`].
 pub fn divert(always: &[&str], for_data: &[&str], mut request: http::Request<Body>) -> http::Request<Body> {
@@ -147,13 +148,12 @@ pub fn divert(always: &[&str], for_data: &[&str], mut request: http::Request<Bod
     {
         let empty = BulkMessage(vec![Bytes::from_static(&[0; PREFIX_BYTES])]).into_body(None);
         let body = std::mem::replace(request.body_mut(), empty);
-        request.extensions_mut().insert(Diverted(Arc::new(Mutex::new(body))));
+        request.extensions_mut().insert(BulkStream::of(body));
     }
     request
 }
 
 /// Returns the messages of a request that [`divert`] has taken. Their large fields are ready for direct I/O.
 pub fn diverted<T>(request: &mut Request<T>) -> Option<Messages> {
-    let Diverted(body) = request.extensions_mut().remove()?;
-    Some(Messages::new(std::mem::take(&mut *body.lock()), true))
+    Some(Messages::new(request.extensions_mut().remove::<BulkStream>()?.into_body(), true))
 }

@@ -17,9 +17,8 @@ const MAX_GAP_BYTES: u64 = 1 << 20;
 struct Pass {
     /// The pages from here on are dropped next.
     drop_from: u64,
-    end: u64,
     /// The end that the pass would have without its gaps.
-    gapless_end: u64,
+    end: u64,
 }
 
 /// The newest passes, by their files and threads.
@@ -45,17 +44,12 @@ impl Passes {
     ///
     /// The kernel asks only for pages that it lacks. So a pass ends where other programs have filled the cache.
     pub fn note_fill(&mut self, ino: u64, thread: u32, range: Range<u64>) -> Option<Range<u64>> {
-        let new = || Pass {
-            drop_from: range.start.saturating_add(self.kept_bytes),
-            end: range.start,
-            gapless_end: range.start,
-        };
+        let new = || Pass { drop_from: range.start.saturating_add(self.kept_bytes), end: range.start };
         let pass = self.passes.get_or_insert_mut((ino, thread), new);
-        if range.start.abs_diff(pass.gapless_end) > MAX_GAP_BYTES {
+        if range.start.abs_diff(pass.end) > MAX_GAP_BYTES {
             *pass = new();
         }
-        pass.end = pass.end.max(range.end);
-        pass.gapless_end += range.end - range.start;
+        pass.end += range.end - range.start;
         if pass.end.saturating_sub(pass.drop_from) < 2 * STEP_BYTES {
             return None;
         }

@@ -178,12 +178,9 @@ fn encode(requests: Vec<(u64, object_request::Call)>) -> Encoder {
     for (id, call) in requests {
         let request = ObjectRequest { id, call: Some(call) };
         encoder.open(FRAME_REQUESTS, request.encoded_len());
-        if let Some(object_request::Call::Write(mut write)) = request.call {
+        if let Some(object_request::Call::Write(write)) = request.call {
             encoder.fields(&ObjectRequest { id, call: None });
-            encoder.open(REQUEST_WRITE, write.encoded_len());
-            let data = std::mem::take(&mut write.data);
-            encoder.fields(&write);
-            encoder.data(WRITE_DATA_FIELD, data, &write.checksums);
+            encoder.with_data(REQUEST_WRITE, write, WRITE_DATA_FIELD, |it| (&mut it.data, &it.checksums));
         } else {
             encoder.fields(&request);
         }

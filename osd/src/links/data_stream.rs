@@ -70,11 +70,8 @@ fn encode_entry(encoder: &mut Encoder, mut entry: ReplicaEntry) {
     for change in changes {
         encoder.open(ENTRY_CHANGES, change.encoded_len());
         match change.change {
-            Some(Change::Write(mut write)) => {
-                encoder.open(CHANGE_WRITE, write.encoded_len());
-                let data = std::mem::take(&mut write.data);
-                encoder.fields(&write);
-                encoder.data(EXTENT_DATA, data, &write.checksums);
+            Some(Change::Write(write)) => {
+                encoder.with_data(CHANGE_WRITE, write, EXTENT_DATA, |it| (&mut it.data, &it.checksums));
             }
             _ => encoder.fields(&change),
         }

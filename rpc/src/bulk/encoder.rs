@@ -37,12 +37,24 @@ impl Encoder {
         self.done.push((std::mem::take(&mut self.head), content));
     }
 
-    /// Adds a field with the bytes of an object: as a [large](Self::large) one, if that pays and their pages have checksums.
-    pub fn data(&mut self, number: u32, content: Bytes, page_checksums: &[u8]) {
-        if content.len() >= MIN_SHARED_BYTES && !page_checksums.is_empty() {
-            self.large(number, content);
+    /// Adds a field whose message has bytes of an object in its field `data_number`. `data_of` returns them, and the
+    /// checksums of their pages. The bytes become a [large](Self::large) field, if that pays and they have checksums.
+    pub fn with_data<M: Message>(
+        &mut self,
+        number: u32,
+        mut message: M,
+        data_number: u32,
+        data_of: fn(&mut M) -> (&mut Bytes, &Bytes),
+    ) {
+        self.open(number, message.encoded_len());
+        let (data, page_checksums) = data_of(&mut message);
+        let is_large = data.len() >= MIN_SHARED_BYTES && !page_checksums.is_empty();
+        let content = std::mem::take(data);
+        self.fields(&message);
+        if is_large {
+            self.large(data_number, content);
         } else if !content.is_empty() {
-            self.open(number, content.len());
+            self.open(data_number, content.len());
             self.head.extend_from_slice(&content);
         }
     }

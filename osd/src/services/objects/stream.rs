@@ -196,12 +196,9 @@ fn encode(replies: Vec<QueuedReply>) -> Encoder {
     let mut encoder = Encoder::default();
     for QueuedReply { reply, .. } in replies {
         encoder.open(FRAME_REPLIES, reply.encoded_len());
-        if let Some(Answer::Read(mut read)) = reply.result {
+        if let Some(Answer::Read(read)) = reply.result {
             encoder.fields(&ObjectReply { id: reply.id, result: None });
-            encoder.open(REPLY_READ, read.encoded_len());
-            let data = std::mem::take(&mut read.data);
-            encoder.fields(&read);
-            encoder.data(READ_DATA_FIELD, data, &read.checksums);
+            encoder.with_data(REPLY_READ, read, READ_DATA_FIELD, |it| (&mut it.data, &it.checksums));
         } else {
             encoder.fields(&reply);
         }
