@@ -173,6 +173,7 @@ async fn start_osd(config: Config, env: Env) -> Result<Handle> {
         is_bucket_full: Default::default(),
         bucket_bytes: Default::default(),
         bucket_problems: Default::default(),
+        suspects: Default::default(),
         uploads: Arc::new(Semaphore::new(MAX_UPLOADS)),
         lease: Arc::clone(&lease),
         sync_pacer: Default::default(),

@@ -11,6 +11,7 @@
 //! | `services` | gRPC services for clients and other OSDs |
 //! | `activity`, `metrics` | counters of requests and commits; the page `/metrics` |
 //! | `links` | streams to other OSDs |
+//! | `suspects` | the placement groups that have shown damage |
 //! | `wire` | conversion of messages between the core and protobuf |
 //!
 //! This crate is internal to Pando: its interface may change in any release.
@@ -38,6 +39,8 @@ mod scrubber;
 mod services;
 #[allow(missing_docs, reason = "public only for tests")]
 mod space;
+#[allow(missing_docs, reason = "public only for tests")]
+mod suspects;
 #[allow(missing_docs, reason = "public only for tests")]
 mod sync_pacer;
 #[allow(missing_docs, reason = "public only for tests")]

@@ -52,6 +52,8 @@ pub struct Osd {
     pub uploads: Arc<Semaphore>,
     /// The lease from the mon. Without it, the OSD answers no clients (R13).
     pub lease: Arc<Lease>,
+    /// The placement groups that have shown damage.
+    pub suspects: crate::suspects::Suspects,
     /// The pauses of syncs that are not urgent.
     pub sync_pacer: SyncPacer,
     /// The space of the disk.

@@ -77,11 +77,27 @@ pub(crate) struct Scrubber {
     running: Mutex<Option<PgId>>,
 }
 
-fn note_damage(record: &mut ScrubRecord, pg: PgId, object: Option<ObjectKey>, cause: DamageCause) {
-    let (ino, index) = object.map_or((0, 0), |object| (object.ino.0, object.index));
+/// Describes damage in a range, or at an unknown place.
+fn damage_of(pg: PgId, range: Option<&PageRange>, cause: DamageCause) -> Damage {
+    let damage = Damage { pool: pg.pool.0, pg_index: pg.index, cause: cause.into(), ..Damage::default() };
+    match range {
+        Some(PageRange::Objects { through: Some(object), .. }) => {
+            Damage { ino: object.ino.0, index: object.index, ..damage }
+        }
+        Some(range @ PageRange::Records { start, .. })
+            if let Some(ino) = keys::file_of_body(start)
+                && *range == PageRange::of_record(start.clone()) =>
+        {
+            Damage { ino: ino.0, body_key: start.clone(), ..damage }
+        }
+        _ => damage,
+    }
+}
+
+fn note_damage(record: &mut ScrubRecord, damage: Damage) {
     record.damage_count += 1;
     if record.damage.len() < MAX_LISTED_DAMAGE {
-        record.damage.push(Damage { pool: pg.pool.0, pg_index: pg.index, ino, index, cause: cause.into() });
+        record.damage.push(damage);
     }
 }
 
@@ -108,11 +124,15 @@ impl Scrubber {
             let mut report =
                 ScrubReport { pgs: 1, running_pgs: (running == Some(pg)).into(), ..ScrubReport::default() };
             if let Some(record) = known.get(&pg).and_then(|known| known.record.clone()) {
-                report.scrubbed_pgs = (record.round >= map.scrub_round).into();
+                report.scrubbed_pgs = (record.round >= map.scrub_round && record.copied_damage == 0).into();
                 report.oldest_finished_at = record.finished_at;
                 report.repaired_copies = record.repaired_copies;
                 report.damage = record.damage;
                 report.damage_count = record.damage_count;
+            }
+            if self.osd.suspects.has_stuck_sync(pg) && !map.pgs[&pg].joining.is_empty() {
+                report.damage.insert(0, damage_of(pg, None, DamageCause::CannotBeCopied));
+                report.damage_count += 1;
             }
             add_scrub_report(&mut sum, &report);
         }
@@ -157,7 +177,7 @@ impl Scrubber {
 
     /// Returns the progress that an earlier process or primary has made in this round, or the beginning of a scrub.
     async fn stored_progress(&self, pg: PgId, round: u64) -> Progress {
-        let finished_at = self.last_finished_at(pg).await;
+        let ScrubRecord { finished_at, copied_damage, .. } = self.read_record(pg).await.unwrap_or_default();
         let stored = self.read(pg, keys::SCRUB_CHECKPOINT).await.and_then(|value| ScrubCheckpoint::decode(value).ok());
         match stored {
             Some(ScrubCheckpoint { cursor: Some(cursor), record: Some(record), previous_finished_at })
@@ -165,7 +185,10 @@ impl Scrubber {
             {
                 Progress { cursor: cursor.into(), record }
             }
-            _ => Progress { cursor: Cursor::default(), record: ScrubRecord { round, ..ScrubRecord::default() } },
+            _ => Progress {
+                cursor: Cursor::default(),
+                record: ScrubRecord { round, copied_damage, ..ScrubRecord::default() },
+            },
         }
     }
 
@@ -186,7 +209,20 @@ impl Scrubber {
         for (pg, config) in led {
             if self.known.lock().get(&pg).is_none_or(|known| known.config != config) {
                 let record = self.read_record(pg).await;
+                if record.as_ref().is_some_and(|record| record.damage_count > 0 || record.copied_damage > 0) {
+                    self.osd.suspects.note_damage(pg);
+                }
                 self.known.lock().insert(pg, Known { config, record });
+            }
+            // The record makes the scrub due also for a later primary.
+            let takes_writes =
+                map.pools.get(&pg.pool).is_some_and(|pool| map.pgs[&pg].members.len() >= pool.min_size as usize);
+            if takes_writes && self.osd.suspects.take_copied_damage(pg) {
+                let mut record = self.read_record(pg).await.unwrap_or_default();
+                record.copied_damage = record.copied_damage.saturating_add(1);
+                if self.store_record(pg, &record).await.is_err() {
+                    self.osd.suspects.note_copied_damage(pg);
+                }
             }
         }
     }
@@ -226,7 +262,9 @@ impl Scrubber {
                 known.record.as_ref().map_or((0, 0), |record| (record.round, record.finished_at));
             // A time in the future, from a wrong clock, must not stop the scrubs.
             let is_old = !interval.is_zero() && Duration::from_nanos(now.abs_diff(finished_at)) >= interval;
-            if round < map.scrub_round || is_old && may_begin_by_time {
+            let is_outdated = known.record.as_ref().is_some_and(|record| record.copied_damage > 0)
+                && map.pgs.get(pg).is_some_and(|pg| pg.joining.is_empty());
+            if round < map.scrub_round || is_outdated || is_old && may_begin_by_time {
                 due.push((finished_at, *pg));
             }
         }
@@ -245,7 +283,7 @@ impl Scrubber {
             let began = Instant::now();
             let query = PageQuery::From { cursor: progress.cursor.clone(), content: false };
             let ScrubOutcome::Checked { next, bytes, suspects } = self.step(pg, query).await? else {
-                note_damage(&mut progress.record, pg, None, DamageCause::NoGoodCopy);
+                note_damage(&mut progress.record, damage_of(pg, None, DamageCause::NoGoodCopy));
                 // The end of the page is unknown, so the scrub skips all remaining records, or all remaining objects.
                 progress.cursor =
                     if matches!(progress.cursor, Cursor::Records(_)) { Cursor::Objects(None) } else { Cursor::End };
@@ -260,8 +298,10 @@ impl Scrubber {
             unsaved_bytes += bytes.max(MIN_PAGE_BYTES);
             self.keep_rate(began, bytes.max(MIN_PAGE_BYTES)).await;
         }
-        progress.record.finished_at = self.clock.wall_nanos();
-        self.store_record(pg, &progress.record).await
+        let counted = self.read_record(pg).await.map_or(0, |stored| stored.copied_damage);
+        let copied_damage = counted.saturating_sub(progress.record.copied_damage);
+        let record = ScrubRecord { finished_at: self.clock.wall_nanos(), copied_damage, ..progress.record.clone() };
+        self.store_record(pg, &record).await
     }
 
     /// Waits until a step that has read so many bytes has had its time.
@@ -271,17 +311,19 @@ impl Scrubber {
     }
 
     async fn repair(&self, pg: PgId, range: PageRange, record: &mut ScrubRecord) -> Result<(), Interrupted> {
-        let object = match range {
-            PageRange::Objects { through, .. } => through,
-            PageRange::Records { .. } => None,
+        let what = match &range {
+            PageRange::Objects { through: Some(object), .. } => format!("object {object}"),
+            _ => "records".to_owned(),
         };
-        let what = object.map_or_else(|| "records".to_owned(), |object| format!("object {object}"));
-        match self.step(pg, PageQuery::Range { range, content: true }).await? {
+        match self.step(pg, PageQuery::Range { range: range.clone(), content: true }).await? {
             ScrubOutcome::Repaired(copies @ 1..) => {
                 tracing::warn!(%pg, what, copies, "a scrub has repaired damaged copies: the log of their OSD names the cause");
                 record.repaired_copies += copies;
             }
-            ScrubOutcome::Damaged(cause) => note_damage(record, pg, object, cause),
+            ScrubOutcome::Damaged(cause) => {
+                self.osd.suspects.note_damage(pg);
+                note_damage(record, damage_of(pg, Some(&range), cause));
+            }
             _ => {}
         }
         Ok(())
@@ -300,13 +342,18 @@ impl Scrubber {
     }
 
     async fn recheck(&self, pg: PgId, before: &ScrubRecord) -> Result<(), Interrupted> {
-        let (objects, others): (Vec<Damage>, Vec<Damage>) = before.damage.iter().partition(|damage| damage.ino != 0);
+        let (objects, others): (Vec<Damage>, Vec<Damage>) =
+            before.damage.iter().cloned().partition(|damage| damage.ino != 0);
         let damage_count = before.damage_count.saturating_sub(objects.len() as u64);
         let mut record = ScrubRecord { damage: others, damage_count, ..*before };
         for damage in objects {
-            let object = ObjectKey { ino: Ino(damage.ino), index: damage.index };
+            let range = if damage.body_key.is_empty() {
+                PageRange::of_object(ObjectKey { ino: Ino(damage.ino), index: damage.index })
+            } else {
+                PageRange::of_record(damage.body_key)
+            };
             let began = Instant::now();
-            self.repair(pg, PageRange::of_object(object), &mut record).await?;
+            self.repair(pg, range, &mut record).await?;
             self.keep_rate(began, RECHECK_BYTES).await;
         }
         if record.damage_count == before.damage_count || self.read_record(pg).await.as_ref() != Some(before) {

@@ -235,6 +235,7 @@ fn page_to_proto(ticket: u64, page: Option<Page>) -> proto::ReplicaInspected {
         digest: page.digest,
         objects: page.objects.into_iter().filter_map(name_to_proto).collect(),
         is_damaged: page.is_damaged,
+        lost_bodies: page.lost_bodies,
         bytes: page.bytes,
         content: page.part.map(|part| part_to_proto(0, part)),
     }
@@ -249,6 +250,7 @@ fn page_from_proto(answer: proto::ReplicaInspected) -> Result<Option<Page>> {
         digest: answer.digest,
         objects: answer.objects.into_iter().map(|name| name_from_proto(Some(name))).collect::<Result<_, _>>()?,
         is_damaged: answer.is_damaged,
+        lost_bodies: answer.lost_bodies,
         bytes: answer.bytes,
         part: answer.content.map(part_from_proto).transpose()?,
     }))
@@ -263,6 +265,7 @@ fn copy_to_proto(copy: ObjectCopy) -> proto::ObjectCopy {
         deleted: copy.header.deleted,
         sessions_before: copy.header.sessions_before,
         pieces: copy.pieces.into_iter().map(piece).collect(),
+        lost_pages: copy.lost_pages,
     }
 }
 
@@ -274,7 +277,7 @@ fn copy_from_proto(copy: proto::ObjectCopy) -> Result<ObjectCopy> {
         sessions_before: copy.sessions_before,
     };
     let pieces = copy.pieces.into_iter().map(|piece| (piece.offset, piece.data)).collect();
-    Ok(ObjectCopy { object: name_from_proto(copy.object)?, header, pieces })
+    Ok(ObjectCopy { object: name_from_proto(copy.object)?, header, pieces, lost_pages: copy.lost_pages })
 }
 
 fn entry_to_proto(entry: &Entry) -> proto::ReplicaEntry {
@@ -310,6 +313,7 @@ fn change_to_proto(change: &Change) -> proto::StoredChange {
         Change::SetHeader { object, generation, deleted, sessions_before } => {
             Out::SetHeader(proto::ObjectMark { object: name_to_proto(object), generation, deleted, sessions_before })
         }
+        Change::Lose { object, offset } => Out::Lose(proto::LostPage { object: name_to_proto(object), offset }),
         Change::Forget { object } => Out::Forget(proto::ObjectName { ino: object.ino.0, index: object.index }),
     };
     proto::StoredChange { change: Some(change) }
@@ -336,6 +340,7 @@ fn change_from_proto(change: proto::StoredChange) -> Result<Change> {
             deleted: mark.deleted,
             sessions_before: mark.sessions_before,
         },
+        In::Lose(page) => Change::Lose { object: name_from_proto(page.object)?, offset: page.offset },
         In::Forget(name) => Change::Forget { object: ObjectKey { ino: Ino(name.ino), index: name.index } },
     })
 }

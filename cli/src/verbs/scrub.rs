@@ -1,6 +1,6 @@
 //! `pando scrub`. JSON of `start`: `map_epoch`. JSON of `status`: one object for each damaged part, with `pg`, `cause`
-//! (`no-good-copy`, `copies-differ`, `no-space`), `is_in_snapshot`, and `ino`, `object` and `path`, which are null
-//! if unknown. The last
+//! (`no-good-copy`, `copies-differ`, `no-space`, `cannot-be-copied`), `is_in_snapshot`, and `ino`, `object` and `path`,
+//! which are null if unknown. The last
 //! object has `pgs`, `scrubbed_pgs`, `running_pgs`, `oldest_scrub` (nanoseconds since 1970, or null), `repaired_copies`
 //! and `damaged`.
 
@@ -91,6 +91,10 @@ fn describe(cause: DamageCause) -> (&'static str, &'static str) {
             ("copies-differ", "the copies differ, and none has a majority; restore it from a backup")
         }
         DamageCause::NoSpace => ("no-space", "a good copy exists; make space on the disks for the repair"),
+        DamageCause::CannotBeCopied => (
+            "cannot-be-copied",
+            "the only copy has a damaged index; save the files that can be read, stop its OSD, and run `pando osd lost`",
+        ),
     }
 }
 
@@ -100,12 +104,13 @@ fn print_damage(session: &Session, damage: &Damage, path: Option<&Vec<u8>>) -> R
     let original = original_of_copy(Ino(damage.ino), damage.index);
     let (Ino(ino), index) = original.unwrap_or((Ino(damage.ino), damage.index));
     let ino = Some(ino).filter(|ino| *ino != 0);
+    let index = (ino.is_some() && damage.body_key.is_empty()).then_some(index);
     if session.json {
         let fields = [
             ("pg", json!(pg)),
             ("cause", json!(word)),
             ("ino", json!(ino)),
-            ("object", json!(ino.and(Some(index)))),
+            ("object", json!(index)),
             ("is_in_snapshot", json!(original.is_some())),
             ("path", Value::Null),
         ];
@@ -116,12 +121,13 @@ fn print_damage(session: &Session, damage: &Damage, path: Option<&Vec<u8>>) -> R
         return output::object(object);
     }
     let what = match (path, ino) {
-        (Some(path), _) => format!("{}, object {}", output::shown(path), index),
-        (None, Some(ino)) => format!("{}, object {}", Ino(ino), index),
+        (Some(path), _) => output::shown(path).to_string(),
+        (None, Some(ino)) => Ino(ino).to_string(),
         (None, None) => format!("records of placement group {pg} (`pando fsck` names the files)"),
     };
     let time = if original.is_some() { ", as snapshots and clones have it" } else { "" };
-    output::line(format!("damaged   {what}{time}: {explanation}"))
+    let part = index.map(|index| format!(", object {index}")).unwrap_or_default();
+    output::line(format!("damaged   {what}{part}{time}: {explanation}"))
 }
 
 /// Returns the progress and the age of the scrubs, in one line.

@@ -100,6 +100,8 @@ pub enum Feature {
     Deals,
     /// A host reserves numbers for the ranks of one process, and has one credential for them (R13, R73).
     HostRanks,
+    /// A copy can store a page or a body as lost (R183).
+    LostPages,
 }
 
 impl Feature {
@@ -149,6 +151,7 @@ impl Feature {
             | Self::SnapshotRoutes
             | Self::Deals
             | Self::HostRanks
+            | Self::LostPages
             | Self::LastingTrashes => 5,
         }
     }

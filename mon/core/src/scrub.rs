@@ -51,5 +51,5 @@ pub fn add_scrub_report(sum: &mut ScrubReport, other: &ScrubReport) {
     sum.repaired_copies = sum.repaired_copies.saturating_add(other.repaired_copies);
     sum.damage_count = sum.damage_count.saturating_add(other.damage_count);
     let room = MAX_LISTED_DAMAGE.saturating_sub(sum.damage.len());
-    sum.damage.extend(other.damage.iter().take(room));
+    sum.damage.extend(other.damage.iter().take(room).cloned());
 }

@@ -133,6 +133,13 @@ pub enum Change {
         /// See [`ObjectHeader::sessions_before`].
         sessions_before: u64,
     },
+    /// Makes reads of a page fail until a write replaces all of it (R183). An engine with larger blocks loses the block.
+    Lose {
+        /// The object.
+        object: ObjectKey,
+        /// First byte of the page, within the object's size.
+        offset: u64,
+    },
     /// Removes an object with its header, without a tombstone.
     Forget {
         /// The object.
@@ -146,6 +153,14 @@ impl Change {
         Self::Write { object, offset, data, checksums: Bytes::new() }
     }
 
+    /// Returns whether the change stores a page or a body as lost (R183).
+    pub fn stores_loss(&self) -> bool {
+        match self {
+            Self::Put { key, value } => crate::keys::is_lost_body(key, value),
+            _ => matches!(self, Self::Lose { .. }),
+        }
+    }
+
     /// Returns the keys and data of the change.
     pub(crate) fn buffers(&self) -> impl Iterator<Item = &Bytes> {
         let (first, second) = match self {
@@ -154,6 +169,7 @@ impl Change {
             Self::DeleteRange { start, end } => (Some(start), Some(end)),
             Self::Write { data, checksums, .. } => (Some(data), Some(checksums)),
             Self::Zero { .. } | Self::Truncate { .. } | Self::SetHeader { .. } | Self::Forget { .. } => (None, None),
+            Self::Lose { .. } => (None, None),
         };
         first.into_iter().chain(second)
     }

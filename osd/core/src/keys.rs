@@ -9,7 +9,7 @@
 //! - `04 <number be64>`: the row of a write in the journal (R78)
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use pando_proto::{ClientId, ShardId, SubtreeId};
+use pando_proto::{ClientId, Ino, ShardId, SubtreeId};
 
 /// Key of [`Stored`](crate::Stored).
 pub const POSITION: Bytes = Bytes::from_static(b"\0position");
@@ -78,6 +78,17 @@ pub fn record(shard: ShardId, key: &[u8]) -> Bytes {
 /// Returns whether an engine key belongs to the body of a small file.
 pub fn is_body(key: &[u8]) -> bool {
     matches!(key, [SHARD, _, _, BODY, ..])
+}
+
+/// Returns the file of a body's engine key.
+pub fn file_of_body(key: &[u8]) -> Option<Ino> {
+    let [SHARD, _, _, BODY, rest @ ..] = key else { return None };
+    rest.first_chunk().map(|number| Ino(u64::from_be_bytes(*number)))
+}
+
+/// Returns whether a record stands for a body that could not be read (R183). No rank stores an empty one.
+pub fn is_lost_body(key: &[u8], value: &[u8]) -> bool {
+    value.is_empty() && is_body(key)
 }
 
 /// Returns the first engine key after all records of a shard.

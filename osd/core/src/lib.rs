@@ -10,6 +10,7 @@
 //! | `position` | position in the log, and the state record of a copy |
 //! | `log` | undecided and recent entries of the log |
 //! | `journal`, `span` | which parts each write has changed, and the patch that brings them to another copy (R78) |
+//! | `salvage` | the readable pages of a damaged object (R183) |
 //! | `progress` | how far the sync of a copy has come (R79) |
 //! | `names` | the first names in a range, for its deletion in steps (R85) |
 //! | `fence` | which batches enter a shard (R2) |
@@ -38,6 +39,7 @@ mod position;
 mod progress;
 mod request;
 mod room;
+mod salvage;
 mod scrub;
 mod session;
 mod span;
@@ -60,6 +62,7 @@ pub use request::{
     VintageChange, VintageStep,
 };
 pub use room::Room;
+pub use salvage::Salvage;
 pub use scrub::ScrubOutcome;
 pub use span::{Content, Patch, RecordPage, Span};
 pub use vintage::{Thinning, find_kept};

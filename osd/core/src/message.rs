@@ -156,6 +156,11 @@ impl PageRange {
         Self::Objects { after, through: Some(object) }
     }
 
+    /// Returns the range that contains exactly this record.
+    pub fn of_record(key: Bytes) -> Self {
+        Self::Records { end: [&key[..], &[0]].concat().into(), start: key }
+    }
+
     /// Returns where the range begins.
     pub(crate) fn start(&self) -> Cursor {
         match self {
@@ -201,6 +206,7 @@ pub fn change_object(change: &Change) -> Option<ObjectKey> {
         Change::Put { .. } | Change::Delete { .. } | Change::DeleteRange { .. } => None,
         Change::Write { object, .. } | Change::Zero { object, .. } | Change::Truncate { object, .. } => Some(*object),
         Change::SetHeader { object, .. } | Change::Forget { object } => Some(*object),
+        Change::Lose { object, .. } => Some(*object),
     }
 }
 
@@ -244,8 +250,11 @@ pub struct Page {
     pub digest: Bytes,
     /// Objects in the range.
     pub objects: Vec<ObjectKey>,
-    /// One of the objects is unreadable. The digest then differs from that of every other copy.
+    /// A page of an object, or a body, is unreadable. The digest then differs from that of every other copy, and the
+    /// content has it as lost (R183).
     pub is_damaged: bool,
+    /// The keys of the unreadable bodies.
+    pub lost_bodies: Vec<Bytes>,
     /// The size of the content.
     pub bytes: u64,
     /// The content, if the query asked for it.
@@ -281,4 +290,6 @@ pub struct ObjectCopy {
     pub header: ObjectHeader,
     /// (offset, bytes), without holes.
     pub pieces: Vec<(u64, Bytes)>,
+    /// The offsets of the pages that cannot be read.
+    pub lost_pages: Vec<u64>,
 }

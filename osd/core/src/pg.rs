@@ -59,7 +59,7 @@ use member::Member;
 pub use member::install_changes;
 use peers::Peer;
 use purge::Listing;
-use unreadable::RetryState;
+use unreadable::{Repair, RetryState};
 
 /// Writes that may be undecided at the same time; further requests are queued.
 const MAX_IN_FLIGHT: u64 = 4096;
@@ -180,6 +180,8 @@ struct Read {
     blocks_writes: bool,
     /// The retries after errors of the engine.
     reading: RetryState,
+    /// The repair of the damage that the read has met.
+    repair: Repair,
 }
 
 /// The action that follows when a commit is durable.

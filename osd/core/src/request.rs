@@ -29,6 +29,8 @@ pub struct Configuration {
     /// An administrator has accepted the loss of writes that were acknowledged before this configuration and are not on
     /// its members (R26).
     pub loss_accepted_at: u64,
+    /// All OSDs can store a page or a body as lost (R183).
+    pub has_lost_pages: bool,
 }
 
 /// A request of a client, whose form is valid.
@@ -234,6 +236,10 @@ pub enum Action {
     Reply(Token, Result<Reply, Error>),
     /// The step of a scrub with this token has ended.
     Scrubbed(Token, crate::ScrubOutcome),
+    /// A sync has sent a page or a body as lost. Let a scrub repair it, or name its file (R183).
+    ReportCopiedDamage,
+    /// A sync cannot go on, because this copy cannot read a part, and no other member can take over.
+    ReportStuckSync,
     /// Wait as long as more urgent work needs the disks, then call [`Pg::continue_sync`](crate::Pg::continue_sync).
     PauseSync {
         /// Ticket for the answer.

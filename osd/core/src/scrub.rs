@@ -48,7 +48,20 @@ pub(crate) fn judge(answers: &[Answer], may_differ: bool) -> ScrubOutcome {
     let next = shortest.range.next();
     let suspects = match shortest.range {
         _ if answers.iter().all(is_fine) => Vec::new(),
-        PageRange::Records { .. } => vec![shortest.range.clone()],
+        PageRange::Records { .. } => {
+            // Each body is repaired alone, because no copy may have the whole range intact.
+            let lost = pages().flat_map(|page| &page.lost_bodies).filter(|key| shortest.range.contains_record(key));
+            let mut suspects = Vec::from_iter(BTreeSet::from_iter(lost).into_iter().cloned().map(PageRange::of_record));
+            let is_explained = |answer: &Answer| answer.as_ref().is_some_and(|page| !page.lost_bodies.is_empty());
+            let others = Vec::from_iter(answers.iter().filter(|answer| !is_explained(answer)).map(intact));
+            let agree = |page: &Option<&Page>| {
+                page.zip(others[0]).is_some_and(|(it, first)| may_differ || are_equal(it, first))
+            };
+            if !others.iter().all(agree) {
+                suspects.push(shortest.range.clone());
+            }
+            suspects
+        }
         PageRange::Objects { through, .. } => {
             let objects: BTreeSet<_> = pages().flat_map(|page| &page.objects).copied().collect();
             let is_within = |object: &_| through.is_none_or(|through| *object <= through);
@@ -90,7 +103,8 @@ mod tests {
     fn page(digest: &'static str, objects: &[u64]) -> Answer {
         let objects: Vec<_> = objects.iter().copied().map(object).collect();
         let range = PageRange::Objects { after: None, through: objects.last().copied() };
-        Some(Page { range, digest: digest.into(), objects, is_damaged: digest == "damaged", bytes: 9, part: None })
+        let is_damaged = digest == "damaged";
+        Some(Page { range, digest: digest.into(), objects, is_damaged, lost_bodies: Vec::new(), bytes: 9, part: None })
     }
 
     fn checked(last: u64, suspects: &[u64]) -> ScrubOutcome {

@@ -1,9 +1,11 @@
 //! Parts of the content that writes have changed, and the patch that makes them equal on another copy (R78).
 
 use bytes::Bytes;
+use pando_proto::checksum::PAGE_BYTES;
 
-use crate::{Change, ObjectHeader, ObjectKey, change_object};
+use crate::{Change, ObjectHeader, ObjectKey, Salvage, change_object};
 
+const PAGE: u64 = PAGE_BYTES as u64;
 /// A run of zeros of this size becomes a hole.
 const HOLE_BYTES: usize = 4 << 10;
 /// Bytes of an object that one read returns.
@@ -47,6 +49,7 @@ impl Span {
             Change::DeleteRange { start, end } => Self::Records { start: start.clone(), end: end.clone() },
             Change::Write { object, offset, data, .. } => bytes(object, *offset, data.len() as u64),
             Change::Zero { object, offset, length } => bytes(object, *offset, *length),
+            Change::Lose { object, offset } => bytes(object, *offset, PAGE),
             Change::Truncate { object, size } => bytes(object, *size, u64::MAX),
             Change::SetHeader { object, deleted: false, .. } => bytes(object, 0, 0),
             Change::SetHeader { object, .. } | Change::Forget { object } => bytes(object, 0, u64::MAX),
@@ -99,7 +102,7 @@ pub(crate) fn are_touched_by(spans: &[Span], change: &Change) -> bool {
 /// Records in the order of their keys, and the key of the next record if the range has more.
 pub type RecordPage = (Vec<(Bytes, Bytes)>, Option<Bytes>);
 
-/// The stored content of one placement group.
+/// The stored content of one placement group. A damaged body reads as a [lost](crate::keys::is_lost_body) one.
 pub trait Content {
     /// The cause of a failed read.
     type Error;
@@ -113,8 +116,8 @@ pub trait Content {
     /// Returns the header of an object, also if it is a tombstone.
     fn header(&self, object: ObjectKey) -> Result<Option<ObjectHeader>, Self::Error>;
 
-    /// Returns bytes of an object, up to its size.
-    fn bytes(&self, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, Self::Error>;
+    /// Returns bytes of an object, up to its size. `None` means that some of them are damaged.
+    fn bytes(&self, object: ObjectKey, offset: u64, length: u64) -> Result<Option<Bytes>, Self::Error>;
 }
 
 /// Changes that give some spans of another copy the content of this copy, whatever they had before.
@@ -182,12 +185,17 @@ impl Patch {
         if deleted {
             return Ok(());
         }
-        let end = end.min(size);
+        // A part of a page could not replace a lost one (R183).
+        let (start, end) =
+            if start < end { (start - start % PAGE, size.min(end.min(size).next_multiple_of(PAGE))) } else { (0, 0) };
+        let mut lost_pages = Vec::new();
         for offset in (start..end).step_by(READ_BYTES as usize) {
-            let data = content.bytes(object, offset, READ_BYTES.min(end - offset))?;
-            self.add_bytes(object, offset, &data, is_replaced);
+            let salvage = Salvage::read(content, object, offset, end.min(offset + READ_BYTES))?;
+            salvage.pieces.iter().for_each(|(offset, data)| self.add_bytes(object, *offset, data, is_replaced));
+            lost_pages.extend(salvage.lost_pages);
         }
         self.changes.push(Change::Truncate { object, size });
+        self.changes.extend(lost_pages.into_iter().map(|offset| Change::Lose { object, offset }));
         Ok(())
     }
 

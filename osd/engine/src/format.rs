@@ -182,7 +182,7 @@ pub(crate) fn sealed_len(value: &[u8]) -> u32 {
     (SEAL_BYTES + value.len()) as u32
 }
 
-/// Returns the bytes of a stored value, if they were sealed under this key.
+/// Returns the bytes of a stored value, if they were sealed under this key, and are no lost body.
 pub(crate) fn unseal(space: Space, key: &[u8], sealed: &Bytes) -> Result<Bytes> {
     let Some(mut crc) = sealed.get(..SEAL_BYTES) else {
         return Err(corrupt(space, key));
@@ -190,7 +190,20 @@ pub(crate) fn unseal(space: Space, key: &[u8], sealed: &Bytes) -> Result<Bytes> 
     if crc.get_u32_le() != checksum(space, key, &sealed[SEAL_BYTES..]) {
         return Err(corrupt(space, key));
     }
+    if sealed.len() == SEAL_BYTES && space == Space::Records && is_body(key) {
+        return Err(lost(&describe(space, key)));
+    }
     Ok(sealed.slice(SEAL_BYTES..))
+}
+
+/// Returns a block, unless it is lost. An empty block stands for one that another copy could not read (R183).
+pub(crate) fn unless_lost(key: &[u8], block: Bytes) -> Result<Bytes> {
+    if block.is_empty() { Err(lost(&describe(Space::Blocks, key))) } else { Ok(block) }
+}
+
+/// Returns the error for a page or a body that is stored as lost.
+pub(crate) fn lost(what: &str) -> EngineError {
+    EngineError::Corrupt { what: format!("{what} (unreadable on the OSD that it was copied from)") }
 }
 
 /// Returns the length of the value in a stored value of this length.

@@ -238,6 +238,13 @@ pub trait Engine: Send + Sync + 'static {
         read_view(self, scope, |view| view.read_with_checksums(pg, object, offset, length))
     }
 
+    /// Changes nothing, but fails as the commit of this write would if it changes a part of a damaged block.
+    fn try_write(&self, pg: PgId, object: ObjectKey, offset: u64, data: &Bytes) -> Result<()> {
+        let transaction = [Transaction { pg, changes: vec![Change::write(object, offset, data.clone())] }];
+        let scope = ReadScope::Data { pg, object, offset, length: data.len() as u64 };
+        read_view(self, scope, |view| stage::stage(view, &transaction).map(drop))
+    }
+
     /// Returns the number of bytes that are stored for an object.
     fn stored_bytes(&self, pg: PgId, object: ObjectKey) -> Result<u64> {
         read_view(self, ReadScope::BlockLengths { pg, object }, |view| view::stored_bytes(view, pg, object))

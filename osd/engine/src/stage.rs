@@ -19,7 +19,7 @@ use crate::Result;
 pub(crate) struct Staged {
     pub records: BTreeMap<(PgId, Bytes), Option<Bytes>>,
     pub headers: BTreeMap<(PgId, ObjectKey), Option<ObjectHeader>>,
-    /// Blocks have at most [`View::block_bytes`], and no byte beyond the object's size.
+    /// Blocks have at most [`View::block_bytes`], and no byte beyond the object's size. An empty one is lost (R183).
     pub blocks: BTreeMap<(PgId, ObjectKey, u32), Option<Bytes>>,
     /// Bytes of stored blocks that the commit deletes or replaces. Holes that the commit fills may be included.
     pub replaced_bytes: u64,
@@ -42,14 +42,14 @@ impl Staged {
 }
 
 /// Computes the effect of `transactions` on `view`.
-pub(crate) fn stage(view: &impl View, transactions: &[Transaction]) -> Result<Staged> {
+pub(crate) fn stage(view: &(impl View + ?Sized), transactions: &[Transaction]) -> Result<Staged> {
     stage_except(view, transactions, |_| false)
 }
 
 /// Computes the same, but leaves out the blocks of the writes whose data `is_stored` accepts. These have to cover whole
 /// blocks that no other change touches.
 pub(crate) fn stage_except(
-    view: &impl View,
+    view: &(impl View + ?Sized),
     transactions: &[Transaction],
     is_stored: impl Fn(&Bytes) -> bool,
 ) -> Result<Staged> {
@@ -101,6 +101,7 @@ fn bytes_of(change: &Change) -> usize {
         Change::DeleteRange { start, end } => start.len() + end.len(),
         Change::Write { data, .. } => data.len(),
         Change::Zero { .. } | Change::Truncate { .. } | Change::SetHeader { .. } | Change::Forget { .. } => 0,
+        Change::Lose { .. } => 0,
     }
 }
 
@@ -117,7 +118,7 @@ fn check(change: &Change) -> Result<()> {
             limit("an object", offset.saturating_add(data.len() as u64), MAX_OBJECT_BYTES)
         }
         Change::Truncate { size, .. } => limit("an object", *size, MAX_OBJECT_BYTES),
-        Change::Zero { .. } | Change::SetHeader { .. } | Change::Forget { .. } => Ok(()),
+        Change::Zero { .. } | Change::SetHeader { .. } | Change::Forget { .. } | Change::Lose { .. } => Ok(()),
     }
 }
 
@@ -128,14 +129,14 @@ fn limit(what: &str, bytes: u64, most: u64) -> Result<()> {
     Err(EngineError::Invalid(format!("{what} of {bytes} bytes: at most {most} are stored")))
 }
 
-struct Stager<'v, V> {
+struct Stager<'v, V: ?Sized> {
     view: &'v V,
     out: Staged,
     /// The changes of records that `out` lacks, in their order. One sort costs far less than an insertion for each.
     later_records: Vec<((PgId, Bytes), Option<Bytes>)>,
 }
 
-impl<V: View> Stager<'_, V> {
+impl<V: View + ?Sized> Stager<'_, V> {
     fn block_of(&self, offset: u64) -> u32 {
         (offset / self.view.block_bytes() as u64) as u32
     }
@@ -168,6 +169,12 @@ impl<V: View> Stager<'_, V> {
                     header.size = 0;
                 }
                 self.set_header(pg, *object, header);
+                Ok(())
+            }
+            Change::Lose { object, offset } => {
+                if self.header(pg, *object)?.is_some_and(|header| *offset < header.size) {
+                    self.out.blocks.insert((pg, *object, self.block_of(*offset)), Some(Bytes::new()));
+                }
                 Ok(())
             }
             Change::Forget { object } => {
@@ -219,6 +226,9 @@ impl<V: View> Stager<'_, V> {
         // The block is removed from the result, so that its buffer has one owner and can be changed in place. The
         // caller puts a block back.
         match self.out.blocks.get_mut(&(pg, object, block)) {
+            Some(Some(staged)) if staged.is_empty() => {
+                Err(format::lost(&format!("a page of object {object} of pg {pg}")))
+            }
             Some(staged) => Ok(staged.take()),
             None => self.view.block(pg, object, block),
         }
@@ -280,7 +290,18 @@ impl<V: View> Stager<'_, V> {
         if from == 0 && to == self.view.block_bytes() {
             return self.drop_blocks(pg, object, block, block);
         }
-        let Some(mut content) = self.block(pg, object, block)? else { return Ok(()) };
+        let mut content = match self.block(pg, object, block) {
+            Ok(Some(content)) => content,
+            // The rest of a lost block stays lost, so a truncation or a hole needs no old bytes.
+            Err(EngineError::Corrupt { .. })
+                if self.out.blocks.contains_key(&(pg, object, block))
+                    || self.view.blocks(pg, object, block, block)? == [(block, 0)] =>
+            {
+                self.out.blocks.insert((pg, object, block), Some(Bytes::new()));
+                return Ok(());
+            }
+            other => return other.map(drop),
+        };
         if to >= content.len() {
             content.truncate(from);
         } else {

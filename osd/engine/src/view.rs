@@ -182,7 +182,7 @@ impl<T: KeyValues> View for KvView<T> {
     fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>> {
         let key = format::block_key(pg, object, block);
         let sealed = self.0.get(Space::Blocks, &key)?;
-        sealed.map(|sealed| format::unseal(Space::Blocks, &key, &sealed)).transpose()
+        sealed.map(|sealed| format::unless_lost(&key, format::unseal(Space::Blocks, &key, &sealed)?)).transpose()
     }
 
     fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>> {

@@ -1,11 +1,12 @@
 //! Reads of the own content for syncs and deletions: pages and their digests, patches, and names.
 
+use std::cell::Cell;
 use std::hash::Hasher as _;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use pando_osd_core::{
     Content, Cursor, LAST_OBJECT, Names, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, Patch,
-    RecordPage, Span,
+    RecordPage, Salvage, Span, keys,
 };
 use pando_proto::checksum::crc32c_append;
 use pando_proto::{OsdId, PgId};
@@ -41,7 +42,12 @@ impl Digest {
         self.crc = crc32c_append(self.crc, bytes);
     }
 
-    fn finish(&self) -> Bytes {
+    /// The digest of an OSD with damaged content differs from that of every other copy.
+    fn finish(mut self, damaged: Option<OsdId>) -> Bytes {
+        if let Some(osd) = damaged {
+            self.add(b"damaged");
+            self.add(&osd.0.to_le_bytes());
+        }
         let mut digest = BytesMut::with_capacity(12);
         digest.put_u64(self.fast.finish());
         digest.put_u32(self.crc);
@@ -51,12 +57,13 @@ impl Digest {
 
 /// Reads the page that a core of the OSD `me` needs. Blocks.
 pub(crate) fn page(engine: &dyn Engine, pg: PgId, me: OsdId, query: &PageQuery) -> Result<Page, EngineError> {
+    let stored = StoredContent::new(engine, pg);
     let (range, content) = match query {
         PageQuery::Range { range, content } => (range.clone(), *content),
         PageQuery::From { cursor: Cursor::Records(start), content } => {
-            let page = engine.scan(pg, start, &[], PAGE_RECORDS, PAGE_BYTES)?;
-            let range = PageRange::Records { start: start.clone(), end: page.next.unwrap_or_default() };
-            return Ok(records_page(range, page.records, *content));
+            let (records, next) = stored.records(start, &Bytes::new())?;
+            let range = PageRange::Records { start: start.clone(), end: next.unwrap_or_default() };
+            return Ok(records_page(me, range, records, *content));
         }
         PageQuery::From { cursor: Cursor::Objects(after), content } => (objects_from(engine, pg, *after)?, *content),
         PageQuery::From { cursor: Cursor::End, content } => {
@@ -66,9 +73,9 @@ pub(crate) fn page(engine: &dyn Engine, pg: PgId, me: OsdId, query: &PageQuery) 
     match range {
         PageRange::Records { start, end } => {
             let records = all_records(engine, pg, &start, &end)?;
-            Ok(records_page(PageRange::Records { start, end }, records, content))
+            Ok(records_page(me, PageRange::Records { start, end }, records, content))
         }
-        PageRange::Objects { after, through } => objects_page(engine, pg, me, (after, through), content),
+        PageRange::Objects { after, through } => objects_page(&stored, me, (after, through), content),
     }
 }
 
@@ -97,31 +104,65 @@ pub(crate) fn names(engine: &dyn Engine, pg: PgId, range: PageRange) -> Result<N
 struct StoredContent<'e> {
     engine: &'e dyn Engine,
     pg: PgId,
+    /// The log has the cause of some damage. A lost file of the engine would fill it with one line for each page.
+    has_logged: Cell<bool>,
+}
+
+impl<'e> StoredContent<'e> {
+    fn new(engine: &'e dyn Engine, pg: PgId) -> Self {
+        Self { engine, pg, has_logged: Cell::new(false) }
+    }
+
+    /// Returns `None` for a read that has met damage.
+    fn unless_damaged<T>(&self, read: Result<T, EngineError>) -> Result<Option<T>, EngineError> {
+        match read {
+            Err(error @ EngineError::Corrupt { .. }) => {
+                if !self.has_logged.replace(true) {
+                    tracing::error!(pg = %self.pg, %error, "a part of this copy is damaged");
+                }
+                Ok(None)
+            }
+            read => read.map(Some),
+        }
+    }
 }
 
 impl Content for StoredContent<'_> {
     type Error = EngineError;
 
     fn record(&self, key: &Bytes) -> Result<Option<Bytes>, EngineError> {
-        self.engine.get(self.pg, key)
+        let read = self.engine.get(self.pg, key);
+        if keys::is_body(key) { Ok(self.unless_damaged(read)?.unwrap_or(Some(Bytes::new()))) } else { read }
     }
 
     fn records(&self, start: &Bytes, end: &Bytes) -> Result<RecordPage, EngineError> {
-        self.engine.scan(self.pg, start, end, PAGE_RECORDS, PAGE_BYTES).map(|page| (page.records, page.next))
+        if let Some(page) = self.unless_damaged(self.engine.scan(self.pg, start, end, PAGE_RECORDS, PAGE_BYTES))? {
+            return Ok((page.records, page.next));
+        }
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for (number, key) in self.engine.record_keys(self.pg, start, end, PAGE_RECORDS + 1)?.into_iter().enumerate() {
+            if number == PAGE_RECORDS || bytes > PAGE_BYTES {
+                return Ok((records, Some(key)));
+            }
+            let Some(value) = self.record(&key)? else { continue };
+            bytes += key.len() + value.len();
+            records.push((key, value));
+        }
+        Ok((records, None))
     }
 
     fn header(&self, object: ObjectKey) -> Result<Option<ObjectHeader>, EngineError> {
         self.engine.header(self.pg, object)
     }
 
-    fn bytes(&self, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, EngineError> {
-        self.engine.read(self.pg, object, offset, length)
+    fn bytes(&self, object: ObjectKey, offset: u64, length: u64) -> Result<Option<Bytes>, EngineError> {
+        self.unless_damaged(self.engine.read(self.pg, object, offset, length))
     }
 }
 
 /// Reads the patch of the first spans. Blocks.
 pub(crate) fn patch(engine: &dyn Engine, pg: PgId, spans: &[Span]) -> Result<Patch, EngineError> {
-    Patch::read(&StoredContent { engine, pg }, spans, PAGE_BYTES)
+    Patch::read(&StoredContent::new(engine, pg), spans, PAGE_BYTES)
 }
 
 /// Reads all records of a range. Blocks.
@@ -134,24 +175,35 @@ pub(super) fn all_records(
     let mut records = Vec::new();
     let mut from = start.clone();
     loop {
-        let page = engine.scan(pg, &from, end, PAGE_RECORDS, PAGE_BYTES)?;
-        records.extend(page.records);
-        match page.next {
+        let (page, next) = StoredContent::new(engine, pg).records(&from, end)?;
+        records.extend(page);
+        match next {
             Some(next) => from = next,
             None => return Ok(records),
         }
     }
 }
 
-fn records_page(range: PageRange, records: Vec<(Bytes, Bytes)>, content: bool) -> Page {
+fn records_page(me: OsdId, range: PageRange, records: Vec<(Bytes, Bytes)>, content: bool) -> Page {
     let mut digest = Digest::default();
     for (key, value) in &records {
         digest.add(key);
         digest.add(value);
     }
     let bytes = records.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum();
+    let lost = records.iter().filter(|(key, value)| keys::is_lost_body(key, value));
+    let lost_bodies = Vec::from_iter(lost.map(|(key, _)| key.clone()));
+    let is_damaged = !lost_bodies.is_empty();
     let part = content.then(|| Part { range: range.clone(), records, objects: Vec::new() });
-    Page { range, digest: digest.finish(), objects: Vec::new(), is_damaged: false, bytes, part }
+    Page {
+        range,
+        digest: digest.finish(is_damaged.then_some(me)),
+        objects: Vec::new(),
+        is_damaged,
+        lost_bodies,
+        bytes,
+        part,
+    }
 }
 
 /// Chooses a range of objects of a suitable size. The last range has no end.
@@ -173,8 +225,7 @@ fn objects_from(engine: &dyn Engine, pg: PgId, after: Option<ObjectKey>) -> Resu
 }
 
 fn objects_page(
-    engine: &dyn Engine,
-    pg: PgId,
+    stored: &StoredContent<'_>,
     me: OsdId,
     (after, through): (Option<ObjectKey>, Option<ObjectKey>),
     content: bool,
@@ -186,7 +237,7 @@ fn objects_page(
     let mut bytes = 0;
     let mut last = after;
     'pages: loop {
-        let found = engine.list_objects(pg, last, PAGE_OBJECTS)?;
+        let found = stored.engine.list_objects(stored.pg, last, PAGE_OBJECTS)?;
         let more = found.len() == PAGE_OBJECTS;
         for (object, header) in found {
             if through.is_some_and(|through| object > through) {
@@ -195,20 +246,9 @@ fn objects_page(
             last = Some(object);
             objects.push(object);
             bytes += header.size;
-            let pieces = match object_pieces(engine, pg, object, header, &mut digest, content) {
-                // The object has to be replaced. So its digest differs from that of every other copy.
-                Err(error @ (EngineError::Corrupt { .. } | EngineError::Io(_))) if !content => {
-                    tracing::error!(%pg, %error, "an object is damaged: it differs from every other copy");
-                    is_damaged = true;
-                    digest.add(b"damaged");
-                    digest.add(&me.0.to_le_bytes());
-                    Vec::new()
-                }
-                pieces => pieces?,
-            };
-            if content {
-                copies.push(ObjectCopy { object, header, pieces });
-            }
+            let copy = object_copy(stored, object, header, &mut digest, content)?;
+            is_damaged |= !copy.lost_pages.is_empty();
+            copies.extend(content.then_some(copy));
         }
         if !more {
             break;
@@ -216,35 +256,40 @@ fn objects_page(
     }
     let range = PageRange::Objects { after, through };
     let part = content.then(|| Part { range: range.clone(), records: Vec::new(), objects: copies });
-    Ok(Page { range, digest: digest.finish(), objects, is_damaged, bytes, part })
+    Ok(Page {
+        range,
+        digest: digest.finish(is_damaged.then_some(me)),
+        objects,
+        is_damaged,
+        lost_bodies: Vec::new(),
+        bytes,
+        part,
+    })
 }
 
-/// Returns the bytes of an object without its holes. Written zeros count as holes, because both read the same.
-fn object_pieces(
-    engine: &dyn Engine,
-    pg: PgId,
+/// Returns an object without its holes, or without any bytes. Written zeros count as holes, because both read the same.
+fn object_copy(
+    stored: &StoredContent<'_>,
     object: ObjectKey,
     header: ObjectHeader,
     digest: &mut Digest,
     content: bool,
-) -> Result<Vec<(u64, Bytes)>, EngineError> {
+) -> Result<ObjectCopy, EngineError> {
     for number in [object.ino.0, object.index, header.size, header.generation] {
         digest.add(&number.to_le_bytes());
     }
     digest.add(&[header.deleted.into()]);
     digest.add(&header.sessions_before.to_le_bytes());
-    let mut pieces = Vec::new();
-    let mut offset = 0;
-    while offset < header.size && !header.deleted {
-        let data = engine.read(pg, object, offset, PIECE_BYTES)?;
-        if data.iter().any(|byte| *byte != 0) {
+    let mut copy = ObjectCopy { object, header, pieces: Vec::new(), lost_pages: Vec::new() };
+    let size = if header.deleted { 0 } else { header.size };
+    for start in (0..size).step_by(PIECE_BYTES as usize) {
+        let Salvage { pieces, lost_pages } = Salvage::read(stored, object, start, size.min(start + PIECE_BYTES))?;
+        copy.lost_pages.extend(lost_pages);
+        for (offset, data) in pieces.into_iter().filter(|(_, data)| data.iter().any(|byte| *byte != 0)) {
             digest.add(&offset.to_le_bytes());
             digest.add(&data);
-            if content {
-                pieces.push((offset, data));
-            }
+            copy.pieces.extend(content.then_some((offset, data)));
         }
-        offset += PIECE_BYTES;
     }
-    Ok(pieces)
+    Ok(copy)
 }

@@ -59,6 +59,7 @@ impl Task {
     /// # Errors
     /// The OSD has to stop.
     pub(super) async fn damaged(&mut self, error: EngineError) -> Result<()> {
+        self.osd.suspects.note_damage(self.id);
         let failure_scope = self.pg.failure_scope();
         self.damage_count += u32::from(failure_scope == FailureScope::Copy);
         if self.damage_count > MAX_DAMAGES_IN_A_ROW {

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use pando_osd_core::{ObjectHeader, ObjectKey, Reads, Sessions, check_read_generation, effective_header, keys};
+use pando_osd_core::{
+    ObjectHeader, ObjectKey, PageRange, Reads, Sessions, check_read_generation, effective_header, keys,
+};
 use pando_proto::osd::{
     GetResponse, ListResponse, MaybeRecord, ObjectId, ReadResponse, Record, ScanResponse, StatResponse,
 };
@@ -51,6 +53,12 @@ pub enum Fetch {
         object: ObjectKey,
         vintage: Option<u32>,
     },
+    /// Fails if this write would change a part of a damaged page.
+    TryWrite {
+        object: ObjectKey,
+        offset: u64,
+        data: Bytes,
+    },
     /// A page of the objects that have the inode number of `first`, from that one on.
     Headers {
         first: ObjectKey,
@@ -71,7 +79,28 @@ impl Fetch {
             Self::Read { object, .. } | Self::ReadKept { object, .. } | Self::Stat { object, .. } => {
                 Reads::Object(*object)
             }
+            Self::TryWrite { object, .. } => Reads::Object(*object),
             Self::List { .. } | Self::Headers { .. } => Reads::Objects,
+        }
+    }
+
+    /// Returns the object or the record that has made the read fail, if that can be found. Blocks.
+    pub(crate) fn find_damage(&self, engine: &dyn Engine, pg: PgId) -> Option<PageRange> {
+        let first_unreadable =
+            |keys: &[Bytes]| keys.iter().find(|key| engine.get(pg, key).is_err()).cloned().map(PageRange::of_record);
+        match self {
+            Self::Get { keys } => first_unreadable(keys),
+            // A scan reads one record beyond its page.
+            Self::Scan { start, end, limit, .. } => {
+                first_unreadable(&engine.record_keys(pg, start, end, limit + 1).ok()?)
+            }
+            Self::ReadKept { object, vintage, .. } => {
+                Some(PageRange::of_object(find_kept(engine, pg, *object, *vintage).ok()??.0))
+            }
+            Self::Read { object, .. } | Self::Stat { object, .. } | Self::TryWrite { object, .. } => {
+                Some(PageRange::of_object(*object))
+            }
+            Self::List { .. } | Self::Headers { .. } => None,
         }
     }
 
@@ -118,6 +147,10 @@ impl Fetch {
                 };
                 let (data, checksums) = engine.read_with_checksums(pg, key, *offset, *length).map_err(engine_error)?;
                 Ok(Answer::Read(ReadResponse { data, object_size: header.size, checksums }))
+            }
+            Self::TryWrite { object, offset, data } => {
+                engine.try_write(pg, *object, *offset, data).map_err(engine_error)?;
+                Ok(Answer::Read(ReadResponse::default()))
             }
             Self::Headers { first } => {
                 let mut page = engine.list_objects(pg, first.previous(), HEADERS_PAGE).map_err(engine_error)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use pando_cluster_map::{ClusterMap, Pg};
+use pando_cluster_map::{ClusterMap, Feature, Pg};
 use pando_osd_core::{Configuration, Message, ObjectHeader, ObjectKey, PageQuery, Request, ScrubOutcome, Sessions};
 use pando_proto::osd::{
     CommitResponse, GetResponse, ListResponse, RaiseFenceResponse, ReadResponse, RecordReply, ScanResponse,
@@ -101,6 +101,7 @@ impl MapView {
                 has_absent: !found.absent.is_empty(),
                 max_journal_bytes: self.max_journal_bytes(found),
                 loss_accepted_at: found.forgiven,
+                has_lost_pages: self.map.supports(Feature::LostPages),
             },
             None => Configuration { min_size, ..Configuration::default() },
         }
@@ -140,7 +141,7 @@ impl Call {
             Self::Read(Fetch::Get { .. }) => "get",
             Self::Read(Fetch::Scan { .. }) => "scan",
             Self::Read(Fetch::Read { .. } | Fetch::ReadKept { .. }) => "read",
-            Self::Read(Fetch::Stat { .. }) => "stat",
+            Self::Read(Fetch::Stat { .. } | Fetch::TryWrite { .. }) => "stat",
             Self::Read(Fetch::List { .. } | Fetch::Headers { .. }) => "list",
         }
     }

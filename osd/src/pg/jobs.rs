@@ -7,7 +7,7 @@ use bytes::Bytes;
 use pando_osd_core::{
     Load, Loaded, Names, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Patch, Span, Token, keys,
 };
-use pando_proto::{OsdId, Reason, Result};
+use pando_proto::{Error, OsdId, Reason, Result};
 
 use super::fetch::{Fetch, engine_error, evaluate_all};
 use super::task::Task;
@@ -29,6 +29,8 @@ pub(super) type Objects = (Vec<(ObjectKey, ObjectHeader)>, bool);
 /// Result of a job.
 pub(super) enum Done {
     Fetched(Vec<(Token, Result<Answer>)>),
+    /// A read has failed with this error of the engine, at this place.
+    Unreadable(Token, Error, Option<PageRange>),
     Loaded(u64, Load, Result<Loaded>),
     Sessions(u64, Result<Vec<(Bytes, Bytes)>>),
     Tombstones(u64, Result<Tombstones>),
@@ -56,6 +58,14 @@ impl Task {
         self.jobs.push(Box::pin(async move {
             Done::Fetched(tokens.into_iter().zip(evaluate_all(&pool, pg, &fetches).await).collect())
         }));
+    }
+
+    /// Looks for the place at which a read has failed.
+    pub(super) fn find_damage(&mut self, token: Token, fetch: Arc<Fetch>, error: Error) {
+        let pg = self.id;
+        self.osd.suspects.note_damage(pg);
+        let find = move |engine: &dyn Engine| Ok(fetch.find_damage(engine, pg));
+        self.start_read(find, move |place| Done::Unreadable(token, error, place.ok().flatten()));
     }
 
     /// Starts a job that reads from the engine. `done` makes its result from the outcome of the read.

@@ -409,6 +409,11 @@ impl Task {
                     self.fetched(token, result, lease);
                 }
             }
+            Done::Unreadable(token, error, place) => {
+                if self.pg.unreadable(token, &error, place) == Verdict::Send {
+                    self.answer_read(token, Err(error), self.osd.lease.is_valid());
+                }
+            }
             Done::Loaded(ticket, load, result) => self.pg.loaded(ticket, load, result),
             Done::Sessions(ticket, result) => self.pg.sessions_loaded(ticket, result),
             Done::Tombstones(ticket, Ok((found, next))) => self.pg.tombstones_listed(ticket, found, next),
@@ -429,23 +434,27 @@ impl Task {
     }
 
     fn fetched(&mut self, token: Token, result: Result<Answer>, lease: bool) {
-        let verdict = match &result {
-            Err(error) if matches!(error.reason, Reason::Corrupt | Reason::Storage) => self.pg.unreadable(token, error),
-            _ => self.pg.fetched(token),
-        };
-        match verdict {
-            Verdict::Drop => {}
-            Verdict::Send => {
-                let result = if lease && !self.is_behind() {
-                    // The token is checked after the evaluation, because a tombstone may have expired during it (R55).
-                    let fetch = self.open.get(&token).and_then(|open| open.fetch.as_ref());
-                    fetch.map_or(Ok(()), |fetch| fetch.check_token(&self.view.sessions)).and(result)
-                } else {
-                    Err(Error::new(Reason::Unavailable, "this OSD lost its lease: try again"))
-                };
-                self.answer(token, result);
+        match (result, self.open.get(&token).and_then(|open| open.fetch.as_ref())) {
+            (Err(error), Some(fetch)) if matches!(error.reason, Reason::Corrupt | Reason::Storage) => {
+                self.find_damage(token, Arc::clone(fetch), error);
+            }
+            (result, _) => {
+                if self.pg.fetched(token) == Verdict::Send {
+                    self.answer_read(token, result, lease);
+                }
             }
         }
+    }
+
+    fn answer_read(&mut self, token: Token, result: Result<Answer>, lease: bool) {
+        let result = if lease && !self.is_behind() {
+            // The token is checked after the evaluation, because a tombstone may have expired during it (R55).
+            let fetch = self.open.get(&token).and_then(|open| open.fetch.as_ref());
+            fetch.map_or(Ok(()), |fetch| fetch.check_token(&self.view.sessions)).and(result)
+        } else {
+            Err(Error::new(Reason::Unavailable, "this OSD lost its lease: try again"))
+        };
+        self.answer(token, result);
     }
 
     pub(super) fn answer(&mut self, token: Token, result: Result<Answer>) {
@@ -508,6 +517,8 @@ impl Task {
                     Action::PauseSync { ticket, joiner } => self.pause_sync(ticket, joiner),
                     Action::Confirm(osd) => self.confirm(osd),
                     Action::Demote(osd) => self.demote(osd),
+                    Action::ReportCopiedDamage => self.osd.suspects.note_copied_damage(self.id),
+                    Action::ReportStuckSync => self.osd.suspects.note_stuck_sync(self.id),
                     Action::ReportLoss(osd) => self.report_loss(osd),
                 }
             }

@@ -171,6 +171,11 @@ impl Copier {
         let me = self.osd.me;
         let page =
             self.osd.disk.reads.run(move |engine| content::page(engine, id, me, &query)).await.map_err(engine_error)?;
+        if page.is_damaged {
+            let message =
+                format!("placement group {id} has damaged data: `pando scrub start` repairs it, or names its files");
+            return Err(Error::new(Reason::Corrupt, message));
+        }
         Ok(page.part.expect("the query asks for the content"))
     }
 

@@ -5,7 +5,7 @@ mod stream;
 
 use std::sync::Arc;
 
-use pando_osd_core::{Position, Stored, keys};
+use pando_osd_core::{MutationKind, Position, Stored, keys};
 use pando_proto::access::{Principal, Role};
 use pando_proto::mon::Work;
 use pando_proto::osd::object_service_server::ObjectService;
@@ -28,8 +28,9 @@ use super::tokens::{Admission, Claim, Use};
 use super::vintages::Vintages;
 use super::{Replies, mismatch, unary};
 use crate::engine::Engine;
-use crate::pg::Answer;
-use crate::pg::fetch::engine_error;
+use crate::engine::format::BLOCK_BYTES;
+use crate::pg::fetch::{Fetch, engine_error};
+use crate::pg::{Answer, Call};
 use crate::pgs::Osd;
 
 /// The number of `ReadResponse.data`.
@@ -94,6 +95,17 @@ impl Objects {
         }
     }
 
+    /// Repairs the pages that a write changes in part, or refuses it. A member that cannot commit it would leave (R183).
+    async fn try_write(&self, client: Option<&Principal>, claim: Claim, write: &Checked) -> Result<()> {
+        let Call::Write(pando_osd_core::Request::Mutate(mutation)) = &write.call else { return Ok(()) };
+        let MutationKind::Write { offset, data, .. } = &mutation.kind else { return Ok(()) };
+        if [*offset, data.len() as u64].iter().all(|bytes| bytes.is_multiple_of(BLOCK_BYTES as u64)) {
+            return Ok(());
+        }
+        let call = Call::Read(Fetch::TryWrite { object: mutation.object, offset: *offset, data: data.clone() });
+        self.run(client, claim, Ok(Checked { call, ..*write })).await.map(drop)
+    }
+
     async fn write_object(&self, client: Option<&Principal>, request: WriteRequest) -> Result<WriteResponse> {
         let end = request.offset.saturating_add(request.data.len() as u64);
         let claim = write_claim(request.object, request.mutation, end);
@@ -104,6 +116,11 @@ impl Objects {
         let view = self.0.view();
         // An object never changes its placement group, so one check serves all attempts.
         let call = check::write(&view.map, request);
+        if let Ok(call) = &call
+            && self.0.suspects.contains(call.pg)
+        {
+            Box::pin(self.try_write(client, claim, call)).await?;
+        }
         let writing = std::pin::pin!(self.mutate(client, claim, || call.clone()));
         let copies = view.map.pools.get(&PoolId(claim.object.pool)).map_or(1, |pool| pool.size);
         let pg = call.as_ref().ok().and_then(|call| view.map.pgs.get(&call.pg));

@@ -56,6 +56,7 @@ fn osd(other: &str) -> Arc<Osd> {
         is_bucket_full: Default::default(),
         bucket_bytes: Default::default(),
         bucket_problems: Default::default(),
+        suspects: Default::default(),
         uploads: Arc::new(tokio::sync::Semaphore::new(0)),
         lease: Arc::new(Lease::new(Arc::new(SystemClock))),
         sync_pacer: Default::default(),

@@ -12,6 +12,7 @@ mod full;
 mod hostile;
 mod links;
 mod losses;
+mod lost_pages;
 mod objects;
 mod program;
 mod records;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pando_cluster_map::{ClusterMap, Osd, PgState, placement, scrub_time, settings};
 use pando_mon_client::{Daemon, MIN_REPORTED_WAIT};
-use pando_proto::mon::Holds;
+use pando_proto::mon::{Damage, DamageCause, Holds};
 use pando_proto::{OsdId, PgId};
 use pando_rpc::rough_duration;
 
@@ -31,7 +31,7 @@ pub(super) fn of_losses(map: &ClusterMap) -> Option<String> {
 }
 
 /// Names the placement groups that take no writes, and the OSDs for which they wait.
-pub(super) fn of_pgs(map: &ClusterMap) -> Vec<String> {
+pub(super) fn of_pgs(map: &ClusterMap, damage: &[Damage]) -> Vec<String> {
     if map.pgs.values().any(|pg| pg.members.is_empty()) {
         let up = map.osds.values().filter(|osd| osd.up).count();
         let expected = map.expected_osds;
@@ -52,12 +52,15 @@ pub(super) fn of_pgs(map: &ClusterMap) -> Vec<String> {
     let missing: Vec<String> = missing.iter().map(ToString::to_string).collect();
     let needed = if !missing.is_empty() {
         format!("start {}", missing.join(", "))
+    } else if damage.iter().any(|damage| damage.cause() == DamageCause::CannotBeCopied) {
+        "a damaged disk prevents the recovery, see `pando scrub status`".to_owned()
     } else if down.iter().any(|id| !map.pgs[id].joining.is_empty()) {
         "wait for recovery".to_owned()
     } else {
         format!("start {}", kinds::further_osds(map, down.iter().copied()))
     };
-    let mut warning = format!("{} placement groups take no writes: {needed}", down.len());
+    let subject = if down.len() == 1 { "group takes" } else { "groups take" };
+    let mut warning = format!("{} placement {subject} no writes: {needed}", down.len());
     let unserved: Vec<_> = down.iter().filter(|id| map.primary(**id).is_none() && !map.pgs[id].is_shared).collect();
     if !unserved.is_empty() {
         let last: BTreeSet<OsdId> = unserved.iter().flat_map(|id| map.pgs[id].members.iter().copied()).collect();

@@ -149,7 +149,7 @@ fn warnings(map: &ClusterMap, known: &Status, large_trashes: Option<String>) -> 
         return warnings;
     }
     // The first warning becomes the verdict, so those that stop requests come first.
-    warnings.extend(osd_warnings::of_pgs(map));
+    warnings.extend(osd_warnings::of_pgs(map, &known.storage.scrub.damage));
     for (reporter, osd) in &known.broken_links {
         let (one, other) = (place(map, *reporter), place(map, Reporter::Osd(*osd)));
         let waiting = pgs_without_writes(map, *reporter, *osd);

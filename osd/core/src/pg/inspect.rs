@@ -1,5 +1,5 @@
 //! One step of a scrub at the primary: all members read the same page, and a good copy replaces the others (R65). A
-//! client's read of a damaged object causes the same step (I10).
+//! client's read of a damaged object or record causes the same step (I10).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +14,21 @@ use super::{Pg, Primary, Role, Stage, install_changes};
 use crate::message::{Page, PageQuery, PageRange};
 use crate::request::{Action, Token};
 use crate::scrub::{Answer, ScrubOutcome, choose_good, is_outvoted, judge};
-use crate::{Body, Change, ObjectKey};
+use crate::{Body, Change};
 
 /// Ticks after which a step ends without all answers.
 const MAX_TICKS: u8 = 20;
 
+/// Who waits for a step.
+enum Owner {
+    Scrubber(Token),
+    /// The reads of clients that have failed in this range.
+    Reads(PageRange),
+}
+
 /// A step that is under way.
 pub(super) struct Inspection {
-    /// The token of the scrubber; `None` in a repair for the reads of clients.
-    token: Option<Token>,
+    owner: Owner,
     query: PageQuery,
     /// The ticket of the reads; `None` until they have begun.
     ticket: Option<u64>,
@@ -33,10 +39,6 @@ pub(super) struct Inspection {
 }
 
 impl Inspection {
-    fn is_for_reads(&self) -> bool {
-        self.token.is_none()
-    }
-
     /// Returns whether the step may end with a repair. New writes wait for such a step.
     pub fn repairs(&self) -> bool {
         matches!(self.query, PageQuery::Range { content: true, .. })
@@ -49,7 +51,7 @@ impl Primary {
     }
 
     fn repairs_for_reads(&self) -> bool {
-        self.inspection.as_ref().is_some_and(Inspection::is_for_reads)
+        self.inspection.as_ref().is_some_and(|step| matches!(step.owner, Owner::Reads(_)))
     }
 
     fn may_inspect(&self) -> bool {
@@ -67,7 +69,7 @@ impl Pg {
         if !self.may_repair() || self.primary().is_some_and(|primary| primary.repairs_for_reads()) {
             return self.actions.push(Action::Scrubbed(token, ScrubOutcome::Busy));
         }
-        self.inspect(Some(token), query);
+        self.inspect(Owner::Scrubber(token), query);
     }
 
     /// Returns true if all members can take part in a step, and in its write.
@@ -75,19 +77,19 @@ impl Pg {
         !self.has_too_few_members() && self.primary().is_some_and(|primary| primary.may_inspect())
     }
 
-    /// Begins to repair an object that a client cannot read, unless such a repair runs. The scrubber repeats its step.
-    pub(super) fn repair_for_reads(&mut self, object: ObjectKey) {
+    /// Begins to repair a range that a client cannot read, unless such a repair runs. The scrubber repeats its step.
+    pub(super) fn repair_for_reads(&mut self, range: PageRange) {
         let Some(primary) = self.primary().filter(|primary| !primary.repairs_for_reads()) else { return };
-        if let Some(token) = primary.inspection.take().and_then(|step| step.token) {
+        if let Some(Inspection { owner: Owner::Scrubber(token), .. }) = primary.inspection.take() {
             self.actions.push(Action::Scrubbed(token, ScrubOutcome::Busy));
         }
-        self.inspect(None, PageQuery::Range { range: PageRange::of_object(object), content: true });
+        self.inspect(Owner::Reads(range.clone()), PageQuery::Range { range, content: true });
     }
 
-    fn inspect(&mut self, token: Option<Token>, query: PageQuery) {
+    fn inspect(&mut self, owner: Owner, query: PageQuery) {
         let Some(primary) = self.primary() else { return };
         primary.inspection =
-            Some(Inspection { token, query, ticket: None, read_after: 0, answers: BTreeMap::new(), ticks: 0 });
+            Some(Inspection { owner, query, ticket: None, read_after: 0, answers: BTreeMap::new(), ticks: 0 });
         primary.recount_write_blockers();
         self.begin_inspection();
         self.run_queued();
@@ -143,7 +145,7 @@ impl Pg {
                 judge(&answers, answers.iter().flatten().any(is_changed))
             }
         };
-        self.end_inspection(step.token, &step.query, outcome);
+        self.end_inspection(step.owner, outcome);
     }
 
     /// Replaces a range on all copies by one ordinary write.
@@ -175,22 +177,18 @@ impl Pg {
         let may_continue = primary.may_inspect();
         let Some(step) = &mut primary.inspection else { return };
         step.ticks += 1;
-        if step.ticks > MAX_TICKS || !may_continue {
-            let token = step.token;
-            let query = step.query.clone();
-            self.end_inspection(token, &query, ScrubOutcome::Busy);
+        if let Some(step) = primary.inspection.take_if(|step| step.ticks > MAX_TICKS || !may_continue) {
+            self.end_inspection(step.owner, ScrubOutcome::Busy);
         }
     }
 
-    fn end_inspection(&mut self, token: Option<Token>, query: &PageQuery, outcome: ScrubOutcome) {
+    fn end_inspection(&mut self, owner: Owner, outcome: ScrubOutcome) {
         if let Some(primary) = self.primary() {
-            primary.inspection = None;
             primary.recount_write_blockers();
         }
-        match (token, query) {
-            (Some(token), _) => self.actions.push(Action::Scrubbed(token, outcome)),
-            (None, PageQuery::Range { range, .. }) => self.retry_after_repair(range, &outcome),
-            (None, PageQuery::From { .. }) => {}
+        match owner {
+            Owner::Scrubber(token) => self.actions.push(Action::Scrubbed(token, outcome)),
+            Owner::Reads(range) => self.retry_after_repair(&range, &outcome),
         }
         self.run_queued();
     }

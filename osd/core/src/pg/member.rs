@@ -372,11 +372,12 @@ pub fn install_changes(part: Part, present: &[ObjectKey]) -> Vec<Change> {
     }
     changes.extend(part.records.into_iter().map(|(key, value)| Change::Put { key, value }));
     changes.extend(present.iter().map(|object| Change::Forget { object: *object }));
-    for ObjectCopy { object, header, pieces } in part.objects {
+    for ObjectCopy { object, header, pieces, lost_pages } in part.objects {
         changes.extend(pieces.into_iter().map(|(offset, data)| Change::write(object, offset, data)));
         if !header.deleted {
             changes.push(Change::Truncate { object, size: header.size });
         }
+        changes.extend(lost_pages.into_iter().map(|offset| Change::Lose { object, offset }));
         changes.push(Change::SetHeader {
             object,
             generation: header.generation,

@@ -3,7 +3,7 @@
 use pando_proto::osd::Fullness;
 use pando_proto::{ClientId, Error, Reason, ShardId, SubtreeId};
 
-use super::unreadable::RetryState;
+use super::unreadable::{Repair, RetryState};
 use super::{MAX_IN_FLIGHT, MAX_LOG_BYTES, MAX_QUEUED_REQUESTS, Pg, Primary, Read, Role, Stage, Waiter};
 use crate::fence::{Admission, Fence};
 use crate::message::change_object;
@@ -110,6 +110,7 @@ impl Pg {
                         is_overtaken: false,
                         blocks_writes: false,
                         reading: RetryState::default(),
+                        repair: Repair::default(),
                     },
                 );
                 self.try_read(token);

@@ -6,6 +6,7 @@
 //! - Members are synced before the primary serves. A member stores all parts in one transaction at the end, so its
 //!   content is complete at any time. A member that lacks too much for that becomes a joiner.
 //! - Joiners are synced while writes go on. Their content is marked incomplete until the sync ends.
+//! - A page or a body that stays unreadable is sent as lost (R183).
 
 mod plan;
 
@@ -175,8 +176,11 @@ impl Pg {
         }
         match (self.reader_of(ticket), page) {
             (Some((osd, Task::ReadJournal(_))), page @ Some(_)) => self.journal_read(osd, page),
-            (Some((osd, _)), Some(page)) => self.send_page(osd, page),
-            (Some((osd, task)), None) => self.unreadable_for(osd, task),
+            // The digest of a damaged page only makes the other copy ask for the content.
+            (Some((osd, _)), Some(page)) if !page.is_damaged || page.part.is_none() || self.may_send_loss(osd) => {
+                self.send_page(osd, page);
+            }
+            (Some((osd, task)), _) => self.unreadable_for(osd, task),
             (None, page) => self.inspected(self.me, ticket, page),
         }
     }
@@ -184,10 +188,23 @@ impl Pg {
     /// The shell has read a patch. `None` means that one of its spans is unreadable.
     pub fn patch_read(&mut self, ticket: u64, patch: Option<Patch>) {
         match (self.reader_of(ticket), patch) {
-            (Some((osd, Task::Patch(spans))), Some(patch)) => self.send_patch(osd, spans, patch),
+            (Some((osd, Task::Patch(spans))), Some(patch))
+                if !patch.changes.iter().any(Change::stores_loss) || self.may_send_loss(osd) =>
+            {
+                self.send_patch(osd, spans, patch);
+            }
             (Some((osd, task)), _) => self.unreadable_for(osd, task),
             (None, _) => {}
         }
+    }
+
+    /// Returns whether the current part has been unreadable for so long that its damage is sent along. Another member must
+    /// not take over for that: it may have damage elsewhere, of which this copy has the last good page (R183).
+    fn may_send_loss(&mut self, osd: OsdId) -> bool {
+        let may =
+            self.configuration.has_lost_pages && self.sync_of(osd).is_some_and(|sync| sync.pause >= DAMAGED_PAUSE);
+        self.actions.extend(may.then_some(Action::ReportCopiedDamage));
+        may
     }
 
     /// Another copy has read a page of its content, for a sync or for a scrub.
@@ -219,8 +236,11 @@ impl Pg {
         sync.pause = (sync.pause * 2).min(MAX_PAUSE);
         sync.blocks_writes = false;
         primary.recount_write_blockers();
-        if damaged && self.step_down_damaged(Unreadable::Bytes) {
-            return;
+        if damaged {
+            if self.step_down_damaged(Unreadable::Bytes) {
+                return;
+            }
+            self.actions.extend((self.configuration.members.len() == 1).then_some(Action::ReportStuckSync));
         }
         self.run_queued();
     }

@@ -1,17 +1,20 @@
 //! Own content that the primary needs and cannot read. The primary tries again if that may help, and repairs a damaged
-//! object from the other members. Otherwise a member with the same content becomes primary and replaces this copy (I10).
+//! object or record from the other members. Otherwise a member with the same content becomes primary and replaces this
+//! copy (I10).
 
 use pando_proto::mon::DamageCause;
 use pando_proto::{Error, Reason};
 
 use super::peers::State;
-use super::{Damage, Pg, Primary, Role, Stage};
+use super::{Damage, Pg, Primary, Read, Role, Stage};
 use crate::message::PageRange;
-use crate::request::{Action, Load, Reads, Token, Verdict};
+use crate::request::{Action, Load, Token, Verdict};
 use crate::scrub::ScrubOutcome;
 
 /// After this many failed reads, one per tick, the copy counts as damaged.
 const MAX_READ_FAILURES: u8 = 3;
+/// After this many attempts at repairs for one read, the copy counts as damaged too.
+const MAX_REPAIRS: u8 = 16;
 
 /// Retries of one read from the engine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,17 +25,25 @@ pub(super) struct RetryState {
     failures: u8,
     /// The read is repeated at the next tick.
     is_waiting: bool,
-    repair: Repair,
 }
 
-/// The repair of the object that a client's read needs.
+/// The repairs of the objects and records that a client's read needs.
+#[derive(Debug, Default)]
+pub(super) struct Repair {
+    /// The place at which the read has failed last.
+    place: Option<PageRange>,
+    state: RepairState,
+    /// The attempts at all places.
+    attempts: u8,
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Repair {
+enum RepairState {
     #[default]
     Untried,
     /// If the read fails again, another primary may still help.
     Tried,
-    /// No member has a good copy. If each stepped down in turn, the last one could neither write nor fill the others.
+    /// No member has a good copy. If each stepped down in turn, the last one could take no writes.
     Impossible,
 }
 
@@ -86,37 +97,35 @@ impl Pg {
         outcome == Outcome::Refuse
     }
 
-    /// Reports that a client's read failed because the own content cannot be read. [`Verdict::Send`] means that no
-    /// other copy can help, so the error is the answer.
-    pub fn unreadable(&mut self, token: Token, error: &Error) -> Verdict {
+    /// Reports that a client's read failed because the own content cannot be read. `place` is the unreadable object or
+    /// record, if it is known. [`Verdict::Send`] means that no other copy can help, so the error is the answer.
+    pub fn unreadable(&mut self, token: Token, error: &Error, place: Option<PageRange>) -> Verdict {
+        let has_others = self.configuration.members.len() > 1;
+        let may_repair = self.may_repair();
         let Some(primary) = self.primary() else { return Verdict::Drop };
         primary.executing.retain(|executing| *executing != token);
         let Some(read) = primary.reads.get_mut(&token) else { return Verdict::Drop };
         read.is_overtaken = false;
         // A new write may replace the damaged content.
         read.blocks_writes = false;
+        if read.repair.place != place {
+            read.repair = Repair { place: place.clone(), state: RepairState::Untried, ..read.repair };
+        }
+        let Repair { state, attempts, .. } = read.repair;
         let mut reading = read.reading;
-        let damaged_object = match read.reads {
-            Reads::Object(object) if error.reason == Reason::Corrupt => Some(object),
-            _ => None,
-        };
-        let to_repair = damaged_object.filter(|_object| {
-            let has_chance = reading.repair == Repair::Untried && reading.failures < MAX_READ_FAILURES;
-            has_chance && self.configuration.members.len() > 1
-        });
-        let is_final = match to_repair {
-            Some(object) => {
-                reading.is_waiting = true;
-                if self.may_repair() {
-                    self.repair_for_reads(object);
-                } else {
-                    reading.failures += 1;
-                }
-                false
+        // A disk that has failed once may answer the next read.
+        let is_lasting = error.reason == Reason::Corrupt || reading.failures > 0;
+        let has_chance = has_others && is_lasting && state == RepairState::Untried && attempts < MAX_REPAIRS;
+        let is_final = if let Some(place) = place.filter(|_| has_chance) {
+            reading.is_waiting = true;
+            if may_repair {
+                self.repair_for_reads(place);
+            } else {
+                read.repair.attempts += 1;
             }
-            None => {
-                reading.repair == Repair::Impossible || self.must_report_error(error, Unreadable::Bytes, &mut reading)
-            }
+            false
+        } else {
+            state == RepairState::Impossible || self.must_report_error(error, Unreadable::Bytes, &mut reading)
         };
         let Some(primary) = self.primary() else { return Verdict::Drop };
         if is_final {
@@ -129,23 +138,24 @@ impl Pg {
         if is_final { Verdict::Send } else { Verdict::Drop }
     }
 
-    /// Repeats the failed reads after the repair of a range. Those of other objects have waited for their turn.
+    /// Repeats the failed reads after the repair of a range. Those of other places have waited for their turn.
     pub(super) fn retry_after_repair(&mut self, range: &PageRange, outcome: &ScrubOutcome) {
         let Some(primary) = self.primary() else { return };
         let mut due = Vec::new();
-        for (token, read) in &mut primary.reads {
-            let Reads::Object(object) = read.reads else { continue };
-            if read.reading.take_due().is_none() {
+        for (token, Read { repair, reading, .. }) in &mut primary.reads {
+            if repair.place.is_none() || reading.take_due().is_none() {
                 continue;
             }
             due.push(*token);
-            match outcome {
-                _ if !range.contains_object(object) => {}
-                ScrubOutcome::Busy => read.reading.failures = read.reading.failures.saturating_add(1),
-                ScrubOutcome::Damaged(DamageCause::NoGoodCopy | DamageCause::CopiesDiffer) => {
-                    read.reading.repair = Repair::Impossible;
-                }
-                _ => read.reading.repair = Repair::Tried,
+            if repair.place.as_ref() == Some(range) {
+                repair.attempts = repair.attempts.saturating_add(1);
+                repair.state = match outcome {
+                    ScrubOutcome::Busy => repair.state,
+                    ScrubOutcome::Damaged(DamageCause::NoGoodCopy | DamageCause::CopiesDiffer) => {
+                        RepairState::Impossible
+                    }
+                    _ => RepairState::Tried,
+                };
             }
         }
         due.into_iter().for_each(|token| self.try_read(token));

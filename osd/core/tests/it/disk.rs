@@ -1,17 +1,19 @@
 //! Simple in-memory disk that survives crashes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use pando_osd_core::{
     Change, Content, Cursor, Names, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, RecordPage,
-    Stored, keys,
+    Salvage, Stored, keys,
 };
 
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Disk {
     pub records: BTreeMap<Bytes, Bytes>,
     pub objects: BTreeMap<ObjectKey, (ObjectHeader, Vec<u8>)>,
+    /// The objects that cannot be read. Each has one page.
+    pub lost: BTreeSet<ObjectKey>,
 }
 
 /// Pages are small, so that scans have many steps.
@@ -60,7 +62,14 @@ impl Disk {
                     sessions_before: *sessions_before,
                 };
             }
-            Change::Forget { object } => drop(self.objects.remove(object)),
+            Change::Lose { object, .. } => {
+                self.objects.get_mut(object).unwrap().1.fill(0xee);
+                self.lost.insert(*object);
+            }
+            Change::Forget { object } => {
+                self.objects.remove(object);
+                self.lost.remove(object);
+            }
         }
     }
 
@@ -124,8 +133,8 @@ impl Disk {
             PageRange::Objects { after, through } => {
                 for (object, (header, bytes)) in &self.objects {
                     if after.is_none_or(|after| *object > after) && through.is_none_or(|through| *object <= through) {
-                        let pieces = vec![(0, Bytes::copy_from_slice(bytes))];
-                        part.objects.push(ObjectCopy { object: *object, header: *header, pieces });
+                        let Ok(Salvage { pieces, lost_pages }) = Salvage::read(self, *object, 0, bytes.len() as u64);
+                        part.objects.push(ObjectCopy { object: *object, header: *header, pieces, lost_pages });
                     }
                 }
             }
@@ -133,7 +142,8 @@ impl Disk {
         // The complete content is its own digest, so there are no collisions.
         let digest = Bytes::from(format!("{:?}{:?}", part.records, part.objects));
         let objects = part.objects.iter().map(|copy| copy.object).collect();
-        Page { range, digest, objects, is_damaged: false, bytes: 0, part: content.then_some(part) }
+        let is_damaged = part.objects.iter().any(|copy| !copy.lost_pages.is_empty());
+        Page { range, digest, objects, is_damaged, lost_bodies: Vec::new(), bytes: 0, part: content.then_some(part) }
     }
 }
 
@@ -154,8 +164,8 @@ impl Content for Disk {
         Ok(self.objects.get(&object).map(|(header, _)| *header))
     }
 
-    fn bytes(&self, object: ObjectKey, offset: u64, length: u64) -> Result<Bytes, Self::Error> {
+    fn bytes(&self, object: ObjectKey, offset: u64, length: u64) -> Result<Option<Bytes>, Self::Error> {
         let bytes = self.objects.get(&object).into_iter().flat_map(|(_, bytes)| bytes);
-        Ok(bytes.skip(offset as usize).take(length as usize).copied().collect())
+        Ok((!self.lost.contains(&object)).then(|| bytes.skip(offset as usize).take(length as usize).copied().collect()))
     }
 }

@@ -78,6 +78,28 @@ fn i1_acknowledged_writes_survive_faults_and_all_copies_become_equal() {
     assert!(syncs.patches > 1000 && syncs.undone > 20 && syncs.resumed > 20, "too few syncs of a kind: {syncs:?}");
 }
 
+/// Damaged objects keep no copy from joining. A scrub then repairs those that a remaining disk could read.
+#[test]
+fn r183_copies_join_although_objects_are_unreadable() {
+    let mut copied_losses = 0;
+    for seed in 0..60 {
+        println!("seed {seed}");
+        let mut world = run(seed, 200);
+        let has_faults = seed % 2 == 0;
+        world.lose_pages(has_faults);
+        for _ in 0..2000 {
+            world.step();
+        }
+        let replaced = world.replace_a_disk();
+        world.settle();
+        world.scrub_all_objects();
+        world.check_lost_pages(if has_faults { 0 } else { !(1 << replaced) & 0b111 });
+        finish(&mut world);
+        copied_losses += world.syncs.copied_losses;
+    }
+    assert!(copied_losses > 60, "too few events: {copied_losses}");
+}
+
 #[test]
 fn without_faults_everything_is_acknowledged() {
     for seed in 0..20 {

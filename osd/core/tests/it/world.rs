@@ -2,6 +2,7 @@
 
 mod clients;
 mod faults;
+mod lost_pages;
 mod mon;
 mod nodes;
 mod purges;
@@ -134,6 +135,8 @@ pub struct Syncs {
     pub undone: u64,
     /// Syncs that went on in the middle of a comparison.
     pub resumed: u64,
+    /// Parts that were sent with a lost page.
+    pub copied_losses: u64,
 }
 
 pub struct World {

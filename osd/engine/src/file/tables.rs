@@ -246,7 +246,7 @@ impl View for FileView<'_> {
         if content.len() != row.length as usize || BlockRow::of(&key, &content).checksum != row.checksum {
             return Err(format::corrupt(Space::Blocks, &key));
         }
-        Ok(Some(content))
+        format::unless_lost(&key, content).map(Some)
     }
 
     fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>> {

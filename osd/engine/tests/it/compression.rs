@@ -57,6 +57,16 @@ fn r144_the_saved_bytes_are_missing_on_the_disk_and_nowhere_else() {
 }
 
 #[test]
+fn r183_a_page_of_a_frame_can_be_lost() {
+    let store = Store::compressing();
+    let content = half_noise(0, 4 * FRAME);
+    store.commit(vec![write(object(0), 0, &content)]);
+    store.commit(vec![Change::Lose { object: object(0), offset: PAGE as u64 }]);
+    assert!(matches!(store.engine().read(PG, object(0), PAGE as u64, 1), Err(EngineError::Corrupt { .. })));
+    assert_eq!(store.read(object(0), 2 * PAGE as u64, u64::MAX), content[2 * PAGE..]);
+}
+
+#[test]
 fn r144_compressed_bodies_put_no_more_bytes_into_the_tree() {
     let [plain, packed] = [Store::new(EngineKind::Fjall), Store::compressing()].map(|mut store| {
         // The sizes range from 500 bytes to 60 KB. Small ones are more frequent, as in a source tree.

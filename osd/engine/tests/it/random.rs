@@ -54,7 +54,7 @@ fn change() -> impl Strategy<Value = Change> {
         .boxed();
     prop_oneof![
         3 => (key(), vec(any::<u8>(), 0..30)).prop_map(|(key, value)| Change::Put { key, value: value.into() }),
-        3 => (body_key(), data.clone()).prop_map(|(key, value)| Change::Put { key, value }),
+        3 => (body_key(), data.clone().prop_filter("a lost body", |body| !body.is_empty())).prop_map(|(key, value)| Change::Put { key, value }),
         2 => prop_oneof![key(), body_key()].prop_map(|key| Change::Delete { key }),
         1 => (key(), key()).prop_map(|(start, end)| Change::DeleteRange { start, end }),
         4 => (object(), position(), data).prop_map(|(object, offset, data)| Change::write(object, offset, data)),
@@ -71,7 +71,7 @@ fn change() -> impl Strategy<Value = Change> {
 fn transaction() -> impl Strategy<Value = Transaction> {
     let pg = prop_oneof![Just((1, 0)), Just((1, u32::MAX)), Just((2, 0))];
     // Some of these bodies share pages.
-    let small_body = (body_key(), 0..3000usize, any::<u8>())
+    let small_body = (body_key(), 1..3000usize, any::<u8>())
         .prop_map(|(key, length, seed)| Change::Put { key, value: half_noise(seed.into(), length).into() });
     (pg, prop_oneof![4 => vec(change(), 1..6), 1 => vec(small_body, 8..20)])
         .prop_map(|((pool, index), changes)| Transaction { pg: PgId { pool: PoolId(pool), index }, changes })

@@ -220,6 +220,42 @@ fn a_full_memory_engine_refuses_writes_and_still_deletes() {
     engine.commit(&[transaction(vec![put(b"k", b"")])]).unwrap();
 }
 
+fn r183_a_lost_page_fails_until_all_of_it_is_replaced(mut store: Store) {
+    let is_corrupt = |outcome: Result<(), EngineError>| matches!(outcome, Err(EngineError::Corrupt { .. }));
+    let content = vec![7; 40 * BLOCK_BYTES];
+    let lose = |block| Change::Lose { object: object(0), offset: block * BLOCK };
+    store.commit(vec![write(object(0), 0, &content), lose(1), lose(40)]);
+    store.commit(vec![lose(3), lose(39), Change::Truncate { object: object(0), size: 39 * BLOCK + 5 }]);
+    store.commit(vec![Change::Zero { object: object(0), offset: 3 * BLOCK + 1, length: 2 }]);
+    for _ in 0..2 {
+        for block in [1, 3, 39] {
+            let (engine, offset) = (store.engine(), block * BLOCK);
+            assert!(is_corrupt(engine.read(PG, object(0), offset, 1).map(drop)));
+            assert!(is_corrupt(engine.read_with_checksums(PG, object(0), offset - BLOCK, 2 * BLOCK).map(drop)));
+            assert!(is_corrupt(engine.try_write(PG, object(0), offset + 1, &Bytes::from("x"))));
+            assert!(is_corrupt(engine.commit(&[transaction(vec![write(object(0), offset + 1, b"x")])])));
+            assert_eq!(store.read(object(0), offset - BLOCK, BLOCK), content[..BLOCK_BYTES]);
+            engine.try_write(PG, object(0), offset - 1, &Bytes::from("x")).unwrap();
+        }
+        store.reopen();
+    }
+    store.commit([1, 3, 39].map(|block| write(object(0), block * BLOCK, &content[..BLOCK_BYTES])).into());
+    assert_eq!(store.read(object(0), 0, 40 * BLOCK), content);
+}
+
+fn r183_a_lost_body_fails_until_it_is_replaced(mut store: Store) {
+    let key = crate::bodies::body_key(1);
+    store.commit(vec![put(&key, b"")]);
+    for _ in 0..2 {
+        assert!(matches!(store.engine().get(PG, &key), Err(EngineError::Corrupt { .. })));
+        assert!(matches!(store.engine().scan(PG, b"", b"", 9, 999), Err(EngineError::Corrupt { .. })));
+        assert_eq!(store.engine().record_keys(PG, b"", b"", 9).unwrap(), [&key]);
+        store.reopen();
+    }
+    store.commit(vec![put(&key, b"new")]);
+    assert_eq!(store.engine().get(PG, &key).unwrap().unwrap(), "new");
+}
+
 macro_rules! suite {
     ($($test:ident)*) => {
         mod memory { $(#[test] fn $test() { super::$test(super::Store::new(super::EngineKind::Memory)); })* }
@@ -243,6 +279,8 @@ suite! {
     a_tombstone_keeps_the_generation_and_nothing_else
     a_forgotten_object_keeps_no_old_bytes_when_it_is_created_again
     large_reads_are_refused_and_large_objects_are_not
+    r183_a_lost_page_fails_until_all_of_it_is_replaced
+    r183_a_lost_body_fails_until_it_is_replaced
     many_objects_survive_a_restart
     usage_includes_the_stored_bytes
 }

@@ -75,9 +75,9 @@ fn r143_a_disk_is_compared_only_with_those_of_its_kind() {
 fn r143_the_status_names_the_kind_of_disk_that_is_missing() {
     for (holds, missing) in [(Metadata, "data"), (Data, "metadata")] {
         let expected = format!("the {missing} pool waits for its first disk: start an OSD with `--holds {missing}`");
-        assert_eq!(osd_warnings::of_pgs(&cluster(&[("a", holds), ("b", holds)])), [expected]);
+        assert_eq!(osd_warnings::of_pgs(&cluster(&[("a", holds), ("b", holds)]), &[]), [expected]);
     }
-    assert!(osd_warnings::of_pgs(&cluster(&MIXED[..3]))[0].ends_with("start more OSDs that hold data"));
+    assert!(osd_warnings::of_pgs(&cluster(&MIXED[..3]), &[])[0].ends_with("start more OSDs that hold data"));
     assert!(advice(&cluster(&MIXED[1..]))[0].contains("(osd.2): start an OSD that holds metadata on a,"));
     let mut degraded = cluster(&MIXED);
     degraded.apply(&Command::OsdDown(pando_cluster_map::DaemonState { id: 4, incarnation: 1 })).unwrap();

@@ -40,7 +40,15 @@ fn an_unreadable_page_blocks_no_writes_and_is_read_again() {
         let range = PageRange::Records { start: keys::REPLICATED, end: Bytes::new() };
         pg.page_read(
             ticket,
-            Some(Page { range, digest: Bytes::new(), objects: Vec::new(), is_damaged: false, bytes: 0, part: None }),
+            Some(Page {
+                range,
+                digest: Bytes::new(),
+                objects: Vec::new(),
+                is_damaged: false,
+                lost_bodies: Vec::new(),
+                bytes: 0,
+                part: None,
+            }),
         );
         ticket = page_asked(&mut pg).expect("again");
     }

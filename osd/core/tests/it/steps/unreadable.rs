@@ -113,7 +113,7 @@ fn a_failed_read_of_a_client_makes_the_primary_step_down() {
     pg.request(1, Request::Commit(batch(1, b"a")));
     pg.request(2, Request::Read(Reads::Objects));
     pg.take_actions();
-    assert_eq!(pg.unreadable(2, &corrupt()), Verdict::Drop);
+    assert_eq!(pg.unreadable(2, &corrupt(), None), Verdict::Drop);
     assert_steps_down(&mut pg, &[1, 2]);
     assert_eq!(pg.fetched(2), Verdict::Drop);
     // The next primary may acknowledge that write. This copy has the write too, but must not count as complete.
@@ -168,7 +168,7 @@ fn a_read_is_repeated_after_a_short_failure_of_the_disk() {
     let actions = pg.take_actions();
     let [Action::Load { ticket, load }, Action::Fetch(2)] = actions[..] else { panic!("{actions:?}") };
     pg.loaded(ticket, load, Err(failed()));
-    assert_eq!(pg.unreadable(2, &failed()), Verdict::Drop);
+    assert_eq!(pg.unreadable(2, &failed(), None), Verdict::Drop);
     assert_eq!(pg.take_actions(), []);
     pg.tick();
     assert!(pg.take_actions().contains(&Action::Fetch(2)));
@@ -286,7 +286,7 @@ fn the_only_copy_refuses_unreadable_content_and_serves_the_rest() {
     assert_refused(&mut pg, 1, Reason::Corrupt);
     pg.request(2, Request::Read(Reads::Objects));
     assert_eq!(pg.take_actions(), [Action::Fetch(2)]);
-    assert_eq!(pg.unreadable(2, &corrupt()), Verdict::Send, "the error");
+    assert_eq!(pg.unreadable(2, &corrupt(), None), Verdict::Send, "the error");
     assert!(pg.status().active);
     // The next read may succeed.
     pg.request(3, Request::Commit(batch(1, b"a")));
@@ -318,7 +318,7 @@ fn i1_a_damaged_primary_steps_down_only_for_a_member_that_holds_all_writes() {
     pg.request(1, Request::Read(Reads::Objects));
     assert_eq!(pg.take_actions(), [Action::Fetch(1)]);
     pg.peer_disconnected(OsdId(1));
-    assert_eq!(pg.unreadable(1, &corrupt()), Verdict::Drop);
+    assert_eq!(pg.unreadable(1, &corrupt(), None), Verdict::Drop);
     assert_eq!(pg.take_actions(), [], "the other may be gone, and then this copy is the last");
     pg.tick();
     let actions = pg.take_actions();
@@ -326,20 +326,20 @@ fn i1_a_damaged_primary_steps_down_only_for_a_member_that_holds_all_writes() {
         panic!("{actions:?}")
     };
     pg.message(OsdId(1), Message { config: 1, body: position_reply(ticket, Position::default(), false) });
-    assert_eq!(pg.unreadable(1, &corrupt()), Verdict::Drop);
+    assert_eq!(pg.unreadable(1, &corrupt(), None), Verdict::Drop);
     assert_steps_down(&mut pg, &[1]);
 
     // The other member is removed. This copy stays primary, and reports the error.
     let mut pg = pair();
     pg.request(1, Request::Read(Reads::Objects));
     pg.peer_disconnected(OsdId(1));
-    assert_eq!(pg.unreadable(1, &corrupt()), Verdict::Drop);
+    assert_eq!(pg.unreadable(1, &corrupt(), None), Verdict::Drop);
     pg.configure(configuration(2, &[0], &[], 1));
     pg.committed(1);
     pg.take_actions();
     pg.tick();
     assert_eq!(pg.take_actions()[0], Action::Fetch(1));
-    assert_eq!(pg.unreadable(1, &corrupt()), Verdict::Send);
+    assert_eq!(pg.unreadable(1, &corrupt(), None), Verdict::Send);
 }
 
 /// All copies have the same record. So they must not step down for each other again and again.

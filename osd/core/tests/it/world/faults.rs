@@ -170,7 +170,12 @@ impl World {
         let node = &mut self.nodes[at];
         match job {
             Job::Fetch(token) => {
-                if node.pg.unreadable(token, &error) == Verdict::Send {
+                let place = node.open.get(&token).and_then(|open| match open.operation {
+                    Operation::ReadObject => Some(PageRange::of_object(object(open.client))),
+                    Operation::ReadRecord => Some(PageRange::of_record(keys::record(shard(open.client), b"k"))),
+                    _ => None,
+                });
+                if node.pg.unreadable(token, &error, place) == Verdict::Send {
                     node.open.remove(&token);
                 }
             }

@@ -176,6 +176,7 @@ impl World {
             has_absent: self.map.members.len() + self.map.joining.len() < NODES,
             max_journal_bytes: self.max_journal_bytes,
             loss_accepted_at: 0,
+            has_lost_pages: true,
         };
         let pg = &mut self.nodes[node].pg;
         pg.set_sessions(Arc::new(sessions));
@@ -246,6 +247,8 @@ impl World {
                     Action::ReadPatch { ticket, spans } => node.jobs.push(Job::Patch(ticket, spans)),
                     Action::PauseSync { ticket, .. } => node.jobs.push(Job::Pause(ticket)),
                     Action::Scrubbed(token, outcome) => self.scrubbed(token, outcome),
+                    Action::ReportCopiedDamage => self.syncs.copied_losses += 1,
+                    Action::ReportStuckSync => {}
                     Action::ReportLoss(osd) => {
                         panic!("osd.{at} is said to have lost what {osd} knows of: {}", self.describe())
                     }

@@ -63,6 +63,12 @@ impl World {
             _ => Change::write(copy, 0, Bytes::from_static(b"damaged")),
         };
         disk.apply(&[damage]);
+        self.scrub_all_objects();
+        true
+    }
+
+    /// Runs one round of the scrub in a settled world.
+    pub fn scrub_all_objects(&mut self) {
         self.scrub =
             Scrub { cursor: Cursor::Objects(None), has_damage: true, token: self.scrub.token, ..Scrub::default() };
         for step in 0.. {
@@ -74,6 +80,6 @@ impl World {
             }
         }
         self.scrub.has_damage = false;
-        true
+        self.contents.clear();
     }
 }

@@ -85,7 +85,7 @@ impl SpanChange {
             if let Some(content) = content
                 && let Some(slot) = self.row.get(*page)
                 && slot.frame().is_some()
-                && content.len() <= usize::from(slot.length).min(PAGE_BYTES - 1)
+                && (1..=usize::from(slot.length).min(PAGE_BYTES - 1)).contains(&content.len())
                 && read(&[slot]).is_some_and(|old| old.starts_with(content))
             {
                 self.row.set(Slot { length: content.len() as u16, ..slot });

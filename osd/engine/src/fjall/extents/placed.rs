@@ -120,6 +120,7 @@ impl PlacedWrite {
                 Change::Zero { object, .. } | Change::Truncate { object, .. } | Change::Forget { object } => {
                     is_own(object)
                 }
+                Change::Lose { object, .. } => is_own(object),
                 Change::Put { .. } | Change::Delete { .. } | Change::DeleteRange { .. } => false,
             }
         };

@@ -46,7 +46,7 @@ pub(super) struct Slot {
     /// The number of the page within its span.
     pub page: u8,
     pub address: u64,
-    /// The bytes of the page. The rest reads as zeros.
+    /// The bytes of the page. The rest reads as zeros. A page without bytes is lost (R183).
     pub length: u16,
     pub form: Form,
 }

@@ -83,9 +83,10 @@ pub(super) fn by_segment(addresses: Range<u64>) -> impl Iterator<Item = (u64, Ra
     segments.map(move |segment| (segment, part(segment))).filter(|(_, part)| !part.is_empty())
 }
 
-/// Returns whether a read has failed because its page does not exist. After other errors, another attempt may succeed.
+/// Returns whether a read has met a missing page or a bad sector. After other errors, another attempt may succeed.
 pub(super) fn is_lost(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
+        || Errno::from_io_error(error) == Some(Errno::IO)
 }
 
 impl Segments {
@@ -181,7 +182,7 @@ impl Segments {
     /// Returns the reason why the page at an address is missing or wrong, with the name of its file.
     pub(super) fn diagnose(&self, address: u64) -> String {
         let segment = segment_of(address);
-        let wrong_checksum = || format!("{} has a wrong checksum", self.path(segment).display());
+        let wrong_checksum = || format!("{} has a wrong checksum or a bad sector", self.path(segment).display());
         self.find_fault(segment, offset_of(address) + PAGE_BYTES as u64 - 1).unwrap_or_else(wrong_checksum)
     }
 

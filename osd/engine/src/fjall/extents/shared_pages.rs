@@ -10,7 +10,6 @@
 use std::ops::Range;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use rustix::io::Errno;
 
 use super::segments::is_lost;
 use super::{PAGE_BYTES, Segments};
@@ -101,7 +100,7 @@ impl SharedPage {
         let mut page = vec![0; PAGE_BYTES];
         match segments.read(address, &mut page) {
             // Each further attempt to read a bad sector would stall the disk.
-            Err(error) if is_lost(&error) || Errno::from_io_error(&error) == Some(Errno::IO) => Ok(None),
+            Err(error) if is_lost(&error) => Ok(None),
             Err(error) => Err(EngineError::Io(format!("cannot read a shared page: {error}"))),
             Ok(()) => {
                 let bytes = Bytes::from(page);

@@ -1,6 +1,6 @@
 //! Reads of pages: from the log, from a segment, or from a block of an older format.
 
-use std::io::{self, ErrorKind};
+use std::io;
 
 use bytes::{Buf as _, Bytes};
 use pando_proto::{PgId, checksum};
@@ -8,6 +8,7 @@ use pando_rpc::buffer::Buffer;
 
 use super::keys::{self, KeyKind, last_number};
 use super::row::{Form, Frame, Row, Slot};
+use super::segments::is_lost;
 use super::{PAGE_BYTES, SPAN_PAGES, Segments, page_of};
 use crate::fjall::sealed::SealedChange;
 use crate::format::{self, BLOCK_BYTES, Space};
@@ -94,6 +95,9 @@ impl<T: KeyValues> PagedView<'_, T> {
         let mut key = KeyKind::LoggedPage.of_object(pg, object, first);
         for ((number, slot), page) in (first..).zip(extent).zip(buffer.chunks_mut(PAGE_BYTES)) {
             let length = usize::from(slot.length);
+            if length == 0 {
+                return Err(format::lost(&format!("page {number} of object {object} of pg {pg}")));
+            }
             keys::set_last_number(&mut key, number);
             if let Some(content) = self.logged_page(&key, slot) {
                 page[..length].copy_from_slice(&content);
@@ -145,9 +149,7 @@ impl<T: KeyValues> PagedView<'_, T> {
         let what = format!("page {page} of object {object} of pg {pg}");
         match error {
             // Another attempt may succeed.
-            Some(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
-                EngineError::Io(format!("cannot read {what}: {error}"))
-            }
+            Some(error) if !is_lost(&error) => EngineError::Io(format!("cannot read {what}: {error}")),
             _ => EngineError::Corrupt { what: format!("{what} ({})", self.segments.diagnose(address)) },
         }
     }

@@ -18,6 +18,7 @@ use pando_test_support::wait::{DEADLINE, wait_until};
 use tokio::runtime::Runtime;
 
 use crate::cli::mount::Mounted;
+use crate::cli::mount_scripts::run_script;
 use crate::cli::{Up, up_command};
 
 /// The disk counts as full when writes have failed, and have added less than so many bytes, for so long.
@@ -249,4 +250,11 @@ fn i9_three_replicas_on_one_full_disk_recover() {
 fn i9_a_full_disk_of_the_file_engine_recovers() {
     let flags = &["--osds", "1", "--engine", "file"];
     Setup { disk_mib: 64, flags, sizes: MIXED_SIZES, mounts: 0, sdk_writers: 16 }.fill_restart_and_delete();
+}
+
+#[test]
+fn a_file_system_without_a_size_is_refused_at_the_start() {
+    run_script(
+        "mkdir ram; mount -t ramfs none ram; says 'reports no size' timeout 20 pando up --data ram/data --mon-port $port",
+    );
 }

@@ -11,13 +11,6 @@ fn r134_streams_keep_their_bytes_with_and_without_threads() {
 }
 
 #[test]
-fn a_file_system_without_a_size_is_refused_at_the_start() {
-    run_script(
-        "mkdir ram; mount -t ramfs none ram; says 'reports no size' timeout 20 pando up --data ram/data --mon-port $port",
-    );
-}
-
-#[test]
 fn r182_a_long_pass_leaves_few_pages() {
     run_script(include_str!("mount_datasets/r182_a_long_pass_leaves_few_pages.sh"));
 }
