@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
 use crate::load::ranks::loadgen;
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn each_post_gets_its_question_both_figures_and_a_chart() {
     if !crate::cli::can_mount() {
         return;

@@ -235,7 +235,7 @@ fn paths_of_a_killed_rank_are_served_again_in_time() {
 }
 
 #[test]
-#[ignore = "slow: .ci/run runs it"]
+#[ignore = "slow: .ci/soak runs it"]
 fn a_share_of_a_cpu_is_kept_or_said_to_be_impossible() {
     let _lock = crate::load::interrupted::lock_cgroups();
     let dir = tempfile::tempdir().unwrap();
