@@ -5,7 +5,7 @@ use pando_proto::checksum::PAGE_BYTES;
 
 use crate::{Content, ObjectKey};
 
-/// What a copy has of a part of an object.
+/// The readable bytes and the lost pages of a part of an object.
 #[derive(Debug, Default)]
 pub struct Salvage {
     /// The readable bytes, with their offsets.

@@ -116,7 +116,7 @@ impl Pg {
         // A disk that has failed once may answer the next read.
         let is_lasting = error.reason == Reason::Corrupt || reading.failures > 0;
         let has_chance = has_others && is_lasting && state == RepairState::Untried && attempts < MAX_REPAIRS;
-        let is_final = if let Some(place) = place.filter(|_| has_chance) {
+        let is_final = if has_chance && let Some(place) = place {
             reading.is_waiting = true;
             if may_repair {
                 self.repair_for_reads(place);
