@@ -144,6 +144,7 @@ impl Scrubber {
         let polling = async {
             loop {
                 self.load_records().await;
+                self.store_copied_damage().await;
                 sleep(POLL_INTERVAL).await;
             }
         };
@@ -214,7 +215,13 @@ impl Scrubber {
                 }
                 self.known.lock().insert(pg, Known { config, record });
             }
-            // The record makes the scrub due also for a later primary.
+        }
+    }
+
+    /// Notes in the records where a sync has sent damage. That makes a scrub due also for a later primary (R183).
+    async fn store_copied_damage(&self) {
+        let map = self.osd.map.current();
+        for pg in Vec::from_iter(self.led_pgs(&map).map(|(pg, _)| pg)) {
             let takes_writes =
                 map.pools.get(&pg.pool).is_some_and(|pool| map.pgs[&pg].members.len() >= pool.min_size as usize);
             if takes_writes && self.osd.suspects.take_copied_damage(pg) {

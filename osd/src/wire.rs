@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use pando_osd_core::{
     Body, Change, CopyStatus, Cursor, Entry, LAST_OBJECT, Message, ObjectCopy, ObjectHeader, ObjectKey, Page,
-    PageQuery, PageRange, Part, Position,
+    PageQuery, PageRange, Part, Place, Position, Seal,
 };
 use pando_proto::osd::Fullness;
-use pando_proto::osd::{self as proto, content_range, replica_message, stored_change};
+use pando_proto::osd::{self as proto, content_range, replica_message, seal, stored_change};
 use pando_proto::{Error, Ino, OsdId, PgId, PoolId, Reason, Result, checksum};
 
 pub fn to_proto(pg: PgId, from: OsdId, to: OsdId, message: Message) -> proto::ReplicaMessage {
@@ -190,6 +190,7 @@ fn part_to_proto(ticket: u64, part: Part) -> proto::ReplicaInstall {
         range: Some(range_to_proto(part.range)),
         records: part.records.into_iter().map(|(key, value)| proto::Record { key, value }).collect(),
         objects: part.objects.into_iter().map(copy_to_proto).collect(),
+        seals: part.seals.into_iter().map(seal_to_proto).collect(),
     }
 }
 
@@ -198,7 +199,24 @@ fn part_from_proto(install: proto::ReplicaInstall) -> Result<Part> {
         range: range_from_proto(install.range)?,
         records: install.records.into_iter().map(|record| (record.key, record.value)).collect(),
         objects: install.objects.into_iter().map(copy_from_proto).collect::<Result<_, _>>()?,
+        seals: install.seals.into_iter().map(seal_from_proto).collect::<Result<_, _>>()?,
     })
+}
+
+fn seal_to_proto(Seal { place, checksum }: Seal) -> proto::Seal {
+    let place = match place {
+        Place::Page(object, offset) => seal::Place::Page(proto::LostPage { object: name_to_proto(object), offset }),
+        Place::Body(key) => seal::Place::BodyKey(key),
+    };
+    proto::Seal { place: Some(place), checksum }
+}
+
+fn seal_from_proto(proto::Seal { place, checksum }: proto::Seal) -> Result<Seal> {
+    let place = match place.ok_or_else(|| missing("a place"))? {
+        seal::Place::Page(page) => Place::Page(name_from_proto(page.object)?, page.offset),
+        seal::Place::BodyKey(key) => Place::Body(replicated(key)?),
+    };
+    Ok(Seal { place, checksum })
 }
 
 fn query_to_proto(ticket: u64, query: PageQuery) -> proto::ReplicaInspect {
@@ -314,6 +332,7 @@ fn change_to_proto(change: &Change) -> proto::StoredChange {
             Out::SetHeader(proto::ObjectMark { object: name_to_proto(object), generation, deleted, sessions_before })
         }
         Change::Lose { object, offset } => Out::Lose(proto::LostPage { object: name_to_proto(object), offset }),
+        Change::Keep(seal) => Out::Keep(seal_to_proto(seal)),
         Change::Forget { object } => Out::Forget(proto::ObjectName { ino: object.ino.0, index: object.index }),
     };
     proto::StoredChange { change: Some(change) }
@@ -341,6 +360,7 @@ fn change_from_proto(change: proto::StoredChange) -> Result<Change> {
             sessions_before: mark.sessions_before,
         },
         In::Lose(page) => Change::Lose { object: name_from_proto(page.object)?, offset: page.offset },
+        In::Keep(seal) => Change::Keep(seal_from_proto(seal)?),
         In::Forget(name) => Change::Forget { object: ObjectKey { ino: Ino(name.ino), index: name.index } },
     })
 }

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use pando_proto::Ino;
 use pando_proto::generation::{COPY_BIT, MAX_VINTAGE, VINTAGE_BITS, original_of_copy};
 
+use crate::{Place, Seal};
+
 /// A hole that ends at a multiple of this needs no new space there. Each engine has to guarantee that, because an
 /// exhausted disk accepts such holes (I9).
 pub const HOLE_ALIGNMENT_BYTES: u64 = 4096;
@@ -140,6 +142,8 @@ pub enum Change {
         /// First byte of the page, within the object's size.
         offset: u64,
     },
+    /// Gives a page or a body the content that it had before the commit, if that is readable and has this seal (R183).
+    Keep(Seal),
     /// Removes an object with its header, without a tombstone.
     Forget {
         /// The object.
@@ -153,11 +157,12 @@ impl Change {
         Self::Write { object, offset, data, checksums: Bytes::new() }
     }
 
-    /// Returns whether the change stores a page or a body as lost (R183).
-    pub fn stores_loss(&self) -> bool {
+    /// Returns the page or the body that the change stores as lost (R183).
+    pub fn lost_place(&self) -> Option<Place> {
         match self {
-            Self::Put { key, value } => crate::keys::is_lost_body(key, value),
-            _ => matches!(self, Self::Lose { .. }),
+            Self::Put { key, value } if crate::keys::is_lost_body(key, value) => Some(Place::Body(key.clone())),
+            Self::Lose { object, offset } => Some(Place::Page(*object, *offset)),
+            _ => None,
         }
     }
 
@@ -169,7 +174,7 @@ impl Change {
             Self::DeleteRange { start, end } => (Some(start), Some(end)),
             Self::Write { data, checksums, .. } => (Some(data), Some(checksums)),
             Self::Zero { .. } | Self::Truncate { .. } | Self::SetHeader { .. } | Self::Forget { .. } => (None, None),
-            Self::Lose { .. } => (None, None),
+            Self::Lose { .. } | Self::Keep(_) => (None, None),
         };
         first.into_iter().chain(second)
     }

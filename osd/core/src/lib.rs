@@ -41,6 +41,7 @@ mod request;
 mod room;
 mod salvage;
 mod scrub;
+mod seal;
 mod session;
 mod span;
 mod tombstones;
@@ -64,5 +65,6 @@ pub use request::{
 pub use room::Room;
 pub use salvage::Salvage;
 pub use scrub::ScrubOutcome;
+pub use seal::{Place, Seal};
 pub use span::{Content, Patch, RecordPage, Span};
 pub use vintage::{Thinning, find_kept};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::{Change, ObjectHeader, ObjectKey, Position, Progress};
+use crate::{Change, ObjectHeader, ObjectKey, Place, Position, Progress, Seal};
 
 /// No object follows this one.
 pub const LAST_OBJECT: ObjectKey = ObjectKey { ino: Ino(u64::MAX), index: u64::MAX };
@@ -188,10 +188,18 @@ impl PageRange {
         after.is_none_or(|after| after < object) && through.is_none_or(|through| object <= through)
     }
 
+    pub(crate) fn contains(&self, place: &Place) -> bool {
+        match place {
+            Place::Page(object, _) => self.contains_object(*object),
+            Place::Body(key) => self.contains_record(key),
+        }
+    }
+
     /// Returns whether a change concerns the range.
     pub(crate) fn is_touched_by(&self, change: &Change) -> bool {
         match (self, change) {
             (_, Change::Put { key, .. } | Change::Delete { key }) => self.contains_record(key),
+            (_, Change::Keep(seal)) => self.contains(&seal.place),
             (Self::Records { start, end }, Change::DeleteRange { start: from, end: to }) => {
                 (end.is_empty() || from < end) && (to.is_empty() || start < to)
             }
@@ -206,7 +214,8 @@ pub fn change_object(change: &Change) -> Option<ObjectKey> {
         Change::Put { .. } | Change::Delete { .. } | Change::DeleteRange { .. } => None,
         Change::Write { object, .. } | Change::Zero { object, .. } | Change::Truncate { object, .. } => Some(*object),
         Change::SetHeader { object, .. } | Change::Forget { object } => Some(*object),
-        Change::Lose { object, .. } => Some(*object),
+        Change::Lose { object, .. } | Change::Keep(Seal { place: Place::Page(object, _), .. }) => Some(*object),
+        Change::Keep(_) => None,
     }
 }
 
@@ -270,9 +279,16 @@ pub struct Part {
     pub records: Vec<(Bytes, Bytes)>,
     /// The objects of the range.
     pub objects: Vec<ObjectCopy>,
+    /// The seals of the lost pages and bodies.
+    pub seals: Vec<Seal>,
 }
 
 impl Part {
+    /// Returns a range without content.
+    pub fn empty(range: PageRange) -> Self {
+        Self { range, records: Vec::new(), objects: Vec::new(), seals: Vec::new() }
+    }
+
     /// Returns the approximate size in a message, in bytes.
     pub fn weight(&self) -> usize {
         let records: usize = self.records.iter().map(|(key, value)| key.len() + value.len() + 16).sum();

@@ -40,9 +40,10 @@ impl Part {
         let range = first.range.clone();
         let records = self.records.extract_if(.., |(key, _)| range.contains_record(key)).collect();
         let objects = self.objects.extract_if(.., |copy| range.contains_object(copy.object)).collect();
+        let seals = self.seals.extract_if(.., |seal| range.contains(&seal.place)).collect();
         if let Some(rest) = first.rest_of(&self.range) {
             self.range = rest;
         }
-        Self { range, records, objects }
+        Self { range, records, objects, seals }
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use pando_proto::checksum::PAGE_BYTES;
 
-use crate::{Change, ObjectHeader, ObjectKey, Salvage, change_object};
+use crate::{Change, ObjectHeader, ObjectKey, Place, Salvage, Seal, change_object};
 
 const PAGE: u64 = PAGE_BYTES as u64;
 /// A run of zeros of this size becomes a hole.
@@ -50,6 +50,8 @@ impl Span {
             Change::Write { object, offset, data, .. } => bytes(object, *offset, data.len() as u64),
             Change::Zero { object, offset, length } => bytes(object, *offset, *length),
             Change::Lose { object, offset } => bytes(object, *offset, PAGE),
+            Change::Keep(Seal { place: Place::Page(object, offset), .. }) => bytes(object, *offset, PAGE),
+            Change::Keep(Seal { place: Place::Body(key), .. }) => Self::Record(key.clone()),
             Change::Truncate { object, size } => bytes(object, *size, u64::MAX),
             Change::SetHeader { object, deleted: false, .. } => bytes(object, 0, 0),
             Change::SetHeader { object, .. } | Change::Forget { object } => bytes(object, 0, u64::MAX),
@@ -118,6 +120,9 @@ pub trait Content {
 
     /// Returns bytes of an object, up to its size. `None` means that some of them are damaged.
     fn bytes(&self, object: ObjectKey, offset: u64, length: u64) -> Result<Option<Bytes>, Self::Error>;
+
+    /// Returns the checksum for the [`Seal`] of a damaged page or body, unless that is unreadable too.
+    fn stored_checksum(&self, place: &Place) -> Option<u32>;
 }
 
 /// Changes that give some spans of another copy the content of this copy, whatever they had before.
@@ -153,6 +158,8 @@ impl Patch {
                 break;
             }
         }
+        let seals = Seal::read_all(content, patch.changes.iter().filter_map(Change::lost_place));
+        patch.changes.extend(seals.into_iter().map(Change::Keep));
         Ok(patch)
     }
 

@@ -182,12 +182,14 @@ pub(crate) fn sealed_len(value: &[u8]) -> u32 {
     (SEAL_BYTES + value.len()) as u32
 }
 
+/// Returns the checksum that precedes a stored value.
+pub(crate) fn checksum_in(mut sealed: &[u8]) -> Option<u32> {
+    sealed.try_get_u32_le().ok()
+}
+
 /// Returns the bytes of a stored value, if they were sealed under this key, and are no lost body.
 pub(crate) fn unseal(space: Space, key: &[u8], sealed: &Bytes) -> Result<Bytes> {
-    let Some(mut crc) = sealed.get(..SEAL_BYTES) else {
-        return Err(corrupt(space, key));
-    };
-    if crc.get_u32_le() != checksum(space, key, &sealed[SEAL_BYTES..]) {
+    if checksum_in(sealed).is_none_or(|stored| stored != checksum(space, key, &sealed[SEAL_BYTES..])) {
         return Err(corrupt(space, key));
     }
     if sealed.len() == SEAL_BYTES && space == Space::Records && is_body(key) {

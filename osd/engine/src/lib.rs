@@ -58,7 +58,7 @@ pub use slate::SlateEngine;
 
 pub use view::{ReadScope, View, ViewReader};
 
-pub use pando_osd_core::{Change, ObjectHeader, ObjectKey};
+pub use pando_osd_core::{Change, ObjectHeader, ObjectKey, Place, Seal};
 
 /// The placement group under which an OSD stores the records of its saved cluster map. No map has this one.
 pub const SAVED_MAP_PG: PgId = PgId { pool: PoolId(0), index: 0 };
@@ -236,6 +236,23 @@ pub trait Engine: Send + Sync + 'static {
     fn read_with_checksums(&self, pg: PgId, object: ObjectKey, offset: u64, length: u64) -> Result<(Bytes, Bytes)> {
         let scope = ReadScope::Data { pg, object, offset, length };
         read_view(self, scope, |view| view.read_with_checksums(pg, object, offset, length))
+    }
+
+    /// Returns the checksum for the [`Seal`] of a page or a body, without a look at its bytes.
+    fn stored_checksum(&self, pg: PgId, place: &Place) -> Result<Option<u32>> {
+        match place {
+            Place::Page(object, offset) => {
+                read_view(self, ReadScope::Data { pg, object: *object, offset: *offset, length: 1 }, |view| {
+                    view.block_checksum(pg, *object, (offset / view.block_bytes() as u64) as u32)
+                })
+            }
+            Place::Body(key) => {
+                let end = [&key[..], &[0]].concat();
+                read_view(self, ReadScope::Records { pg, start: key, end: &end, cuts_bodies: false }, |view| {
+                    view.values().checksum(format::Space::Records, &format::record_key(pg, key))
+                })
+            }
+        }
     }
 
     /// Changes nothing, but fails as the commit of this write would if it changes a part of a damaged block.

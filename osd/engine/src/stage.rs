@@ -11,7 +11,7 @@ use pando_proto::PgId;
 
 use super::format::{self, BLOCK_BYTES, MAX_KEY_BYTES, MAX_OBJECT_BYTES, MAX_VALUE_BYTES, Space};
 use super::view::View;
-use super::{Change, EngineError, ObjectHeader, ObjectKey, Transaction};
+use super::{Change, EngineError, ObjectHeader, ObjectKey, Place, Seal, Transaction};
 use crate::Result;
 
 /// The final content of everything that a commit changes; `None` means deleted.
@@ -101,7 +101,7 @@ fn bytes_of(change: &Change) -> usize {
         Change::DeleteRange { start, end } => start.len() + end.len(),
         Change::Write { data, .. } => data.len(),
         Change::Zero { .. } | Change::Truncate { .. } | Change::SetHeader { .. } | Change::Forget { .. } => 0,
-        Change::Lose { .. } => 0,
+        Change::Lose { .. } | Change::Keep(_) => 0,
     }
 }
 
@@ -119,6 +119,8 @@ fn check(change: &Change) -> Result<()> {
         }
         Change::Truncate { size, .. } => limit("an object", *size, MAX_OBJECT_BYTES),
         Change::Zero { .. } | Change::SetHeader { .. } | Change::Forget { .. } | Change::Lose { .. } => Ok(()),
+        Change::Keep(Seal { place: Place::Body(name), .. }) => key(name),
+        Change::Keep(_) => Ok(()),
     }
 }
 
@@ -177,12 +179,36 @@ impl<V: View + ?Sized> Stager<'_, V> {
                 }
                 Ok(())
             }
+            Change::Keep(seal) => self.keep(pg, seal),
             Change::Forget { object } => {
                 self.drop_blocks(pg, *object, 0, u32::MAX)?;
                 self.out.headers.insert((pg, *object), None);
                 Ok(())
             }
         }
+    }
+
+    /// Stages the stored content of a page or a body again, if it has this seal. One that is unreadable here too stays lost.
+    fn keep(&mut self, pg: PgId, Seal { place, checksum }: &Seal) -> Result<()> {
+        match place {
+            Place::Page(object, offset) => {
+                let block = self.block_of(*offset);
+                if self.header(pg, *object)?.is_some_and(|header| *offset < header.size)
+                    && self.view.block_checksum(pg, *object, block) == Ok(Some(*checksum))
+                    && let Ok(content @ Some(_)) = self.view.block(pg, *object, block)
+                {
+                    self.out.blocks.insert((pg, *object, block), content);
+                }
+            }
+            Place::Body(key) => {
+                if let Ok(Some(value)) = self.view.record(pg, key)
+                    && format::checksum(Space::Records, &format::record_key(pg, key), &value) == *checksum
+                {
+                    self.later_records.push(((pg, key.clone()), Some(value)));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn sort_records(&mut self) {

@@ -120,6 +120,11 @@ pub trait View {
     /// Returns the verified bytes of a block. Bytes that are missing up to [`Self::block_bytes`] are zeros.
     fn block(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<Bytes>>;
 
+    /// Returns a stored checksum that covers all bytes of a block, also if these are damaged.
+    fn block_checksum(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<u32>> {
+        self.values().checksum(Space::Blocks, &format::block_key(pg, object, block))
+    }
+
     /// Returns the numbers and stored lengths of the blocks from `first` to `last`.
     fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>>;
 
@@ -156,6 +161,11 @@ pub trait View {
 /// Ordered keys and sealed values: the part of a [`View`] that an engine on a key-value store has to implement.
 pub trait KeyValues {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>>;
+
+    /// Returns the checksum with which a value was sealed, also if the value is damaged.
+    fn checksum(&self, space: Space, key: &[u8]) -> Result<Option<u32>> {
+        Ok(self.get(space, key)?.and_then(|sealed| format::checksum_in(&sealed)))
+    }
 
     /// Returns a value that is only in the log of the store so far.
     fn get_pending(&self, _space: Space, _key: &[u8]) -> Option<Bytes> {

@@ -6,7 +6,7 @@ use std::hash::Hasher as _;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use pando_osd_core::{
     Content, Cursor, LAST_OBJECT, Names, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, Patch,
-    RecordPage, Salvage, Span, keys,
+    Place, RecordPage, Salvage, Span, keys,
 };
 use pando_proto::checksum::crc32c_append;
 use pando_proto::{OsdId, PgId};
@@ -63,7 +63,7 @@ pub(crate) fn page(engine: &dyn Engine, pg: PgId, me: OsdId, query: &PageQuery) 
         PageQuery::From { cursor: Cursor::Records(start), content } => {
             let (records, next) = stored.records(start, &Bytes::new())?;
             let range = PageRange::Records { start: start.clone(), end: next.unwrap_or_default() };
-            return Ok(records_page(me, range, records, *content));
+            return Ok(records_page(&stored, me, Part { records, ..Part::empty(range) }, *content));
         }
         PageQuery::From { cursor: Cursor::Objects(after), content } => (objects_from(engine, pg, *after)?, *content),
         PageQuery::From { cursor: Cursor::End, content } => {
@@ -73,7 +73,7 @@ pub(crate) fn page(engine: &dyn Engine, pg: PgId, me: OsdId, query: &PageQuery) 
     match range {
         PageRange::Records { start, end } => {
             let records = all_records(engine, pg, &start, &end)?;
-            Ok(records_page(me, PageRange::Records { start, end }, records, content))
+            Ok(records_page(&stored, me, Part { records, ..Part::empty(PageRange::Records { start, end }) }, content))
         }
         PageRange::Objects { after, through } => objects_page(&stored, me, (after, through), content),
     }
@@ -139,7 +139,8 @@ impl Content for StoredContent<'_> {
         if let Some(page) = self.unless_damaged(self.engine.scan(self.pg, start, end, PAGE_RECORDS, PAGE_BYTES))? {
             return Ok((page.records, page.next));
         }
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         for (number, key) in self.engine.record_keys(self.pg, start, end, PAGE_RECORDS + 1)?.into_iter().enumerate() {
             if number == PAGE_RECORDS || bytes > PAGE_BYTES {
                 return Ok((records, Some(key)));
@@ -158,6 +159,10 @@ impl Content for StoredContent<'_> {
     fn bytes(&self, object: ObjectKey, offset: u64, length: u64) -> Result<Option<Bytes>, EngineError> {
         self.unless_damaged(self.engine.read(self.pg, object, offset, length))
     }
+
+    fn stored_checksum(&self, place: &Place) -> Option<u32> {
+        self.engine.stored_checksum(self.pg, place).ok().flatten()
+    }
 }
 
 /// Reads the patch of the first spans. Blocks.
@@ -174,8 +179,9 @@ pub(super) fn all_records(
 ) -> Result<Vec<(Bytes, Bytes)>, EngineError> {
     let mut records = Vec::new();
     let mut from = start.clone();
+    let stored = StoredContent::new(engine, pg);
     loop {
-        let (page, next) = StoredContent::new(engine, pg).records(&from, end)?;
+        let (page, next) = stored.records(&from, end)?;
         records.extend(page);
         match next {
             Some(next) => from = next,
@@ -184,9 +190,10 @@ pub(super) fn all_records(
     }
 }
 
-fn records_page(me: OsdId, range: PageRange, records: Vec<(Bytes, Bytes)>, content: bool) -> Page {
+fn records_page(stored: &StoredContent<'_>, me: OsdId, part: Part, content: bool) -> Page {
+    let records = &part.records;
     let mut digest = Digest::default();
-    for (key, value) in &records {
+    for (key, value) in records {
         digest.add(key);
         digest.add(value);
     }
@@ -194,15 +201,14 @@ fn records_page(me: OsdId, range: PageRange, records: Vec<(Bytes, Bytes)>, conte
     let lost = records.iter().filter(|(key, value)| keys::is_lost_body(key, value));
     let lost_bodies = Vec::from_iter(lost.map(|(key, _)| key.clone()));
     let is_damaged = !lost_bodies.is_empty();
-    let part = content.then(|| Part { range: range.clone(), records, objects: Vec::new() });
     Page {
-        range,
+        range: part.range.clone(),
         digest: digest.finish(is_damaged.then_some(me)),
         objects: Vec::new(),
         is_damaged,
         lost_bodies,
         bytes,
-        part,
+        part: content.then(|| part.sealed(stored)),
     }
 }
 
@@ -255,7 +261,7 @@ fn objects_page(
         }
     }
     let range = PageRange::Objects { after, through };
-    let part = content.then(|| Part { range: range.clone(), records: Vec::new(), objects: copies });
+    let part = content.then(|| Part { objects: copies, ..Part::empty(range.clone()) }.sealed(stored));
     Ok(Page {
         range,
         digest: digest.finish(is_damaged.then_some(me)),

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use pando_osd::engine::memory::MemoryEngine;
-use pando_osd::engine::{Engine, ObjectKey};
+use pando_osd::engine::{Engine, ObjectKey, Transaction};
 use pando_osd_client::ObjectClient;
-use pando_osd_core::keys;
+use pando_osd_core::{Stored, keys};
 use pando_proto::ids::DATA_POOL;
 use pando_proto::mon::{Damage, DamageCause};
 use pando_proto::osd::{ObjectId, TrimKind};
@@ -155,6 +155,30 @@ async fn r183_a_copy_that_returns_gets_a_damaged_write_as_lost() {
     rig.cluster.placed(3).await;
     assert!(rig.engines[2].read(rig.pg, rig.key(0), 0, 1).is_err(), "the old bytes are wrong");
     assert_eq!(rig.engines[2].read(rig.pg, rig.key(0), 150_000, 1).unwrap(), "y");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn r183_a_copy_that_is_compared_in_full_keeps_what_no_other_can_read() {
+    let mut rig = Rig::new(3).await;
+    rig.stop_last().await;
+    for _ in 0..400 {
+        rig.objects.write(rig.object(1), 0, 0, Bytes::from(vec![b'y'; 200_000])).await.unwrap();
+    }
+    let shard_pg = rig.cluster.map.current().pg_of_shard(ShardId(0));
+    for pg in [rig.pg, shard_pg] {
+        let stored = Stored::decode(rig.engines[2].get(pg, &keys::POSITION).unwrap()).unwrap();
+        let changes = vec![Stored { incomplete: true, progress: <_>::default(), ..stored }.to_change()];
+        rig.engines[2].commit(&[Transaction { pg, changes }]).unwrap();
+    }
+    for osd in 0..2 {
+        assert!((0..2).all(|number| rig.engines[osd].corrupt_block(rig.pg, rig.key(number), 0)));
+        rig.damage_record(osd, BODIES[0]);
+    }
+    rig.cluster.start(2).await;
+    rig.cluster.placed(3).await;
+    assert!(rig.engines[2].read(rig.pg, rig.key(1), 0, 1).is_err(), "the old bytes are wrong");
+    assert_eq!(within(rig.objects.read(rig.object(0), 0, 0, 200_000)).await.unwrap(), CONTENT[..]);
+    assert_eq!(rig.get(BODIES[0]).await, Ok(Some(bytes("one"))));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -385,5 +385,6 @@ pub fn install_changes(part: Part, present: &[ObjectKey]) -> Vec<Change> {
             sessions_before: header.sessions_before,
         });
     }
+    changes.extend(part.seals.into_iter().map(Change::Keep));
     changes
 }

@@ -6,7 +6,7 @@
 //! - Members are synced before the primary serves. A member stores all parts in one transaction at the end, so its
 //!   content is complete at any time. A member that lacks too much for that becomes a joiner.
 //! - Joiners are synced while writes go on. Their content is marked incomplete until the sync ends.
-//! - A page or a body that stays unreadable is sent as lost (R183).
+//! - A page or a body that stays unreadable is sent as lost, with its seal (R183).
 
 mod plan;
 
@@ -189,7 +189,7 @@ impl Pg {
     pub fn patch_read(&mut self, ticket: u64, patch: Option<Patch>) {
         match (self.reader_of(ticket), patch) {
             (Some((osd, Task::Patch(spans))), Some(patch))
-                if !patch.changes.iter().any(Change::stores_loss) || self.may_send_loss(osd) =>
+                if patch.changes.iter().all(|change| change.lost_place().is_none()) || self.may_send_loss(osd) =>
             {
                 self.send_patch(osd, spans, patch);
             }

@@ -1,19 +1,19 @@
 //! Simple in-memory disk that survives crashes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use pando_osd_core::{
-    Change, Content, Cursor, Names, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, RecordPage,
-    Salvage, Stored, keys,
+    Change, Content, Cursor, Names, ObjectCopy, ObjectHeader, ObjectKey, Page, PageQuery, PageRange, Part, Place,
+    RecordPage, Salvage, Seal, Stored, keys,
 };
 
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Disk {
     pub records: BTreeMap<Bytes, Bytes>,
     pub objects: BTreeMap<ObjectKey, (ObjectHeader, Vec<u8>)>,
-    /// The objects that cannot be read. Each has one page.
-    pub lost: BTreeSet<ObjectKey>,
+    /// The objects that cannot be read. Each has one page, and a checksum unless it was copied as lost.
+    pub lost: BTreeMap<ObjectKey, Option<u32>>,
 }
 
 /// Pages are small, so that scans have many steps.
@@ -21,9 +21,25 @@ const PAGE: usize = 3;
 
 impl Disk {
     pub fn apply(&mut self, changes: &[Change]) {
+        let before = changes.iter().any(|change| matches!(change, Change::Keep(_))).then(|| self.clone());
         for change in changes {
+            if let (Change::Keep(Seal { place: place @ Place::Page(object, _), checksum }), Some(old)) =
+                (change, &before)
+                && !old.lost.contains_key(object)
+                && old.stored_checksum(place) == Some(*checksum)
+            {
+                self.objects.get_mut(object).unwrap().1.clone_from(&old.objects[object].1);
+                self.lost.remove(object);
+            }
             self.apply_one(change);
         }
+    }
+
+    /// Damages the bytes of an object, and leaves its checksum.
+    pub fn damage(&mut self, object: ObjectKey) {
+        let checksum = self.stored_checksum(&Place::Page(object, 0));
+        self.apply_one(&Change::Lose { object, offset: 0 });
+        self.lost.insert(object, checksum);
     }
 
     fn apply_one(&mut self, change: &Change) {
@@ -64,8 +80,9 @@ impl Disk {
             }
             Change::Lose { object, .. } => {
                 self.objects.get_mut(object).unwrap().1.fill(0xee);
-                self.lost.insert(*object);
+                self.lost.insert(*object, None);
             }
+            Change::Keep(_) => {}
             Change::Forget { object } => {
                 self.objects.remove(object);
                 self.lost.remove(object);
@@ -77,10 +94,11 @@ impl Disk {
         Stored::decode(self.records.get(&keys::POSITION).cloned()).unwrap()
     }
 
-    /// Returns the replicated content, without the state record of the copy.
+    /// Returns the replicated content, without the state record of the copy and the checksums of lost objects.
     pub fn replicated(&self) -> Self {
         let mut disk = self.clone();
         disk.records.remove(&keys::POSITION);
+        disk.lost.values_mut().for_each(|checksum| *checksum = None);
         disk
     }
 
@@ -124,7 +142,7 @@ impl Disk {
     }
 
     fn range(&self, range: PageRange, content: bool) -> Page {
-        let mut part = Part { range: range.clone(), records: Vec::new(), objects: Vec::new() };
+        let mut part = Part::empty(range.clone());
         match &range {
             PageRange::Records { start, end } => {
                 let found = self.records.range(start.clone()..).take_while(|(key, _)| end.is_empty() || *key < end);
@@ -143,7 +161,8 @@ impl Disk {
         let digest = Bytes::from(format!("{:?}{:?}", part.records, part.objects));
         let objects = part.objects.iter().map(|copy| copy.object).collect();
         let is_damaged = part.objects.iter().any(|copy| !copy.lost_pages.is_empty());
-        Page { range, digest, objects, is_damaged, lost_bodies: Vec::new(), bytes: 0, part: content.then_some(part) }
+        let part = content.then(|| part.sealed(self));
+        Page { range, digest, objects, is_damaged, lost_bodies: Vec::new(), bytes: 0, part }
     }
 }
 
@@ -166,6 +185,13 @@ impl Content for Disk {
 
     fn bytes(&self, object: ObjectKey, offset: u64, length: u64) -> Result<Option<Bytes>, Self::Error> {
         let bytes = self.objects.get(&object).into_iter().flat_map(|(_, bytes)| bytes);
-        Ok((!self.lost.contains(&object)).then(|| bytes.skip(offset as usize).take(length as usize).copied().collect()))
+        Ok((!self.lost.contains_key(&object))
+            .then(|| bytes.skip(offset as usize).take(length as usize).copied().collect()))
+    }
+
+    fn stored_checksum(&self, place: &Place) -> Option<u32> {
+        let Place::Page(object, _) = place else { return None };
+        let of_bytes = || self.objects.get(object).map(|(_, bytes)| pando_proto::checksum::crc32c(bytes));
+        self.lost.get(object).copied().unwrap_or_else(of_bytes)
     }
 }

@@ -101,6 +101,20 @@ fn r183_copies_join_although_objects_are_unreadable() {
 }
 
 #[test]
+fn r183_a_copy_that_is_compared_in_full_keeps_the_last_good_page() {
+    for seed in 0..20 {
+        println!("seed {seed}");
+        let mut world = run(seed, 200);
+        world.lose_pages(false);
+        world.forget_a_position();
+        world.settle();
+        world.scrub_all_objects();
+        world.check_lost_pages(0b111);
+        finish(&mut world);
+    }
+}
+
+#[test]
 fn without_faults_everything_is_acknowledged() {
     for seed in 0..20 {
         let mut world = World::new(seed);

@@ -249,6 +249,10 @@ impl View for FileView<'_> {
         format::unless_lost(&key, content).map(Some)
     }
 
+    fn block_checksum(&self, pg: PgId, object: ObjectKey, block: u32) -> Result<Option<u32>> {
+        Ok(self.row(&format::block_key(pg, object, block))?.map(|row| row.checksum))
+    }
+
     fn blocks(&self, pg: PgId, object: ObjectKey, first: u32, last: u32) -> Result<Vec<(u32, u32)>> {
         let start = format::block_key(pg, object, first);
         let end = [format::block_key(pg, object, last), vec![0]].concat();

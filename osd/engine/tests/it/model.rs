@@ -60,7 +60,7 @@ impl Model {
                     sessions_before: *sessions_before,
                 };
             }
-            Change::Lose { .. } => unimplemented!("the size of a lost block depends on the engine"),
+            Change::Lose { .. } | Change::Keep(_) => unimplemented!("the size of a lost block depends on the engine"),
             Change::Forget { object } => drop(self.objects.remove(&(pg, *object))),
         }
     }

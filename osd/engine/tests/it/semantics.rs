@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use pando_osd_engine::format::{BLOCK_BYTES, MAX_KEY_BYTES, MAX_OBJECT_BYTES, MAX_READ_BYTES};
 use pando_osd_engine::memory::MemoryEngine;
-use pando_osd_engine::{Change, Engine, EngineError, EngineKind, ObjectHeader, Transaction};
+use pando_osd_engine::{Change, Engine, EngineError, EngineKind, ObjectHeader, Place, Seal, Transaction};
 
 use crate::store::{OTHER_PG, PG, Store, delete_range, object, put, transaction, write};
 
@@ -256,6 +256,31 @@ fn r183_a_lost_body_fails_until_it_is_replaced(mut store: Store) {
     assert_eq!(store.engine().get(PG, &key).unwrap().unwrap(), "new");
 }
 
+fn r183_only_content_with_the_same_seal_is_kept(mut store: Store) {
+    let keys = [1, 2].map(crate::bodies::body_key);
+    let content = crate::full::random_bytes(1, 40 * BLOCK);
+    store.commit(vec![write(object(0), 0, &content), put(&keys[0], &content[..9000]), put(&keys[1], &content[..9000])]);
+    store.reopen();
+    let pages = [1, 2].map(|block| Place::Page(object(0), block * BLOCK));
+    let keep = |place: Place| {
+        Change::Keep(Seal { checksum: store.engine().stored_checksum(PG, &place).unwrap().unwrap(), place })
+    };
+    let keeps = Vec::from_iter(pages.into_iter().chain(keys.clone().map(Place::Body)).map(keep));
+    store.commit(vec![write(object(0), 2 * BLOCK, b"other"), put(&keys[1], &content[1..9001])]);
+    let mut changes =
+        vec![Change::Forget { object: object(0) }, Change::Truncate { object: object(0), size: 9 * BLOCK }];
+    changes.extend([1, 2].map(|block| Change::Lose { object: object(0), offset: block * BLOCK }));
+    changes.extend([delete_range(b"", b""), put(&keys[0], b""), put(&keys[1], b"")]);
+    store.commit([changes, keeps].concat());
+    for _ in 0..2 {
+        assert_eq!(store.read(object(0), BLOCK, 4096), content[BLOCK_BYTES..][..4096]);
+        assert!(store.engine().read(PG, object(0), 2 * BLOCK, 1).is_err());
+        assert_eq!(store.engine().get(PG, &keys[0]).unwrap().unwrap(), content[..9000]);
+        assert!(store.engine().get(PG, &keys[1]).is_err());
+        store.reopen();
+    }
+}
+
 macro_rules! suite {
     ($($test:ident)*) => {
         mod memory { $(#[test] fn $test() { super::$test(super::Store::new(super::EngineKind::Memory)); })* }
@@ -281,6 +306,7 @@ suite! {
     large_reads_are_refused_and_large_objects_are_not
     r183_a_lost_page_fails_until_all_of_it_is_replaced
     r183_a_lost_body_fails_until_it_is_replaced
+    r183_only_content_with_the_same_seal_is_kept
     many_objects_survive_a_restart
     usage_includes_the_stored_bytes
 }

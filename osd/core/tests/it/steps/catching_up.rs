@@ -98,7 +98,7 @@ fn r26_a_copy_that_cannot_list_its_objects_confirms_no_installed_range() {
     pg.take_actions();
     let range = PageRange::Objects { after: None, through: None };
     let install = || {
-        let part = Part { range: range.clone(), records: Vec::new(), objects: Vec::new() };
+        let part = Part::empty(range.clone());
         Message { config: 4, body: Body::Install { ticket: 5, part } }
     };
     let begin = Body::Begin { position: Position { config: 4, seq: 9 }, progress: Default::default() };

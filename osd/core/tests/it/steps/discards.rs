@@ -67,7 +67,7 @@ fn installing() -> (Pg, u64) {
     let mut pg = Pg::new(PG, OsdId(1), stored(3, 3, 7), 16);
     pg.configure(Configuration { max_journal_bytes: 1 << 20, ..configuration(4, &[0], &[1], 1) });
     let records = [b"a", b"z"].map(|key| (keys::record(SHARD, key), Bytes::new())).into();
-    let part = Part { range: records_from(keys::REPLICATED), records, objects: Vec::new() };
+    let part = Part { records, ..Part::empty(records_from(keys::REPLICATED)) };
     let begin = Body::Begin { position: Position { config: 4, seq: 9 }, progress: Default::default() };
     for body in [Body::Probe { ticket: 1 }, begin] {
         pg.message(OsdId(0), Message { config: 4, body });

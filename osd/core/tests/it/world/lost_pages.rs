@@ -1,5 +1,7 @@
 //! Objects that some copies, or all, cannot read (R183).
 
+use pando_osd_core::Stored;
+
 use super::*;
 
 /// An object for each set of copies that can lose it. The bits of its index name them.
@@ -15,7 +17,7 @@ impl World {
                 let object = damaged_object(copies);
                 node.disk.apply(&[Change::write(object, 0, number(copies as u64))]);
                 if copies >> at & 1 == 1 {
-                    node.disk.apply(&[Change::Lose { object, offset: 0 }]);
+                    node.disk.damage(object);
                 }
             }
             node.history.clear();
@@ -39,11 +41,22 @@ impl World {
         node
     }
 
+    /// Makes one OSD of a settled world forget how far its content is right, so that it is compared in full.
+    pub fn forget_a_position(&mut self) {
+        self.settle();
+        let node = self.dice.below(NODES);
+        self.crash(node);
+        self.demote(id(node), self.map.config);
+        let disk = &mut self.nodes[node].disk;
+        disk.apply(&[Stored { incomplete: true, progress: <_>::default(), ..disk.stored() }.to_change()]);
+        self.restart(node);
+    }
+
     /// Checks that each object is right or unreadable, and right if one of the `kept` copies could read it.
     pub fn check_lost_pages(&self, kept: usize) {
         for (node, copies) in self.nodes.iter().flat_map(|node| (1..1 << NODES).map(move |copies| (node, copies))) {
             let object = damaged_object(copies);
-            if node.disk.lost.contains(&object) {
+            if node.disk.lost.contains_key(&object) {
                 assert_eq!(kept & !copies, 0, "the last good copy of {object} is gone");
             } else {
                 assert_eq!(node.disk.objects[&object].1, number(copies as u64));

@@ -182,6 +182,11 @@ impl<T: KeyValues> KeyValues for WithBodies<'_, T> {
         self.values.get(space, key)?.map(|stored| self.resolve(space, key, stored)).transpose()
     }
 
+    fn checksum(&self, space: Space, key: &[u8]) -> Result<Option<u32>> {
+        let head = |stored: Bytes| Stub::decode(key, &stored).map_or(stored, |stub| stub.head);
+        Ok(self.values.get(space, key)?.and_then(|stored| format::checksum_in(&head(stored))))
+    }
+
     fn range(&self, keys: KeyRange<'_>, visit: Visitor<'_, Bytes>) -> Result<()> {
         self.values.range(keys, &mut |key, stored| {
             let value = self.resolve(keys.space, &key, stored)?;

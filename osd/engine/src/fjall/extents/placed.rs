@@ -120,7 +120,7 @@ impl PlacedWrite {
                 Change::Zero { object, .. } | Change::Truncate { object, .. } | Change::Forget { object } => {
                     is_own(object)
                 }
-                Change::Lose { object, .. } => is_own(object),
+                Change::Lose { .. } | Change::Keep(_) => pando_osd_core::change_object(change).iter().any(is_own),
                 Change::Put { .. } | Change::Delete { .. } | Change::DeleteRange { .. } => false,
             }
         };

@@ -60,6 +60,19 @@ impl Slot {
         content.len() == usize::from(self.length) && self.form == Form::Plain { checksum: crc32c(content) }
     }
 
+    /// Returns a checksum that covers the bytes of the page, and not their address.
+    pub fn checksum(&self) -> u32 {
+        match self.form {
+            Form::Plain { checksum } => checksum,
+            Form::Framed(frame) => {
+                let mut fields = vec![frame.first_page];
+                fields.put_u16_le(self.length);
+                frame.packing.encode(&mut fields);
+                crc32c(&fields)
+            }
+        }
+    }
+
     pub fn frame(&self) -> Option<Frame> {
         match self.form {
             Form::Plain { .. } => None,

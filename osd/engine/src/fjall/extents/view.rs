@@ -6,6 +6,7 @@ use bytes::{Buf as _, Bytes};
 use pando_proto::{PgId, checksum};
 use pando_rpc::buffer::Buffer;
 
+use super::bodies::WithBodies;
 use super::keys::{self, KeyKind, last_number};
 use super::row::{Form, Frame, Row, Slot};
 use super::segments::is_lost;
@@ -182,6 +183,18 @@ impl<T: KeyValues> View for PagedView<'_, T> {
 
     fn block_bytes(&self) -> usize {
         PAGE_BYTES
+    }
+
+    /// Returns an error also for a body that has moved to other pages since the state of the view was fixed.
+    fn record(&self, pg: PgId, key: &[u8]) -> Result<Option<Bytes>> {
+        KvView(WithBodies { values: &self.values.0, segments: self.segments, cuts_bodies: false }).record(pg, key)
+    }
+
+    fn block_checksum(&self, pg: PgId, object: ObjectKey, page: u32) -> Result<Option<u32>> {
+        match self.row(pg, object, page / SPAN_PAGES)?.get((page % SPAN_PAGES) as u8) {
+            Some(slot) => Ok(Some(slot.checksum())),
+            None => self.values.block_checksum(pg, object, page / BLOCK_PAGES),
+        }
     }
 
     fn block(&self, pg: PgId, object: ObjectKey, page: u32) -> Result<Option<Bytes>> {
