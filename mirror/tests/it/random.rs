@@ -6,10 +6,11 @@ mod bad_days;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use pando_client::{OpenOptions, QuotaChange, RestoreOptions, XattrMode};
+use pando_client::{Difference, OpenOptions, QuotaChange, RestoreOptions, XattrMode};
 use pando_cluster_map::mirrors::{Condition, MarkKind};
 use pando_mirror::{MirrorError, Options, Refusal, Wanted};
 use pando_proto::acl;
+use pando_test_support::wait::wait_until_async;
 
 use crate::rig::{Site, acl_for, assert_equal, discarding, mirrored, until};
 
@@ -126,14 +127,26 @@ async fn check_diff(site: &Site) {
     if site.try_exists("/d/.snapshots/last").await.unwrap() {
         let now = site.create_temporary_snapshot("/d", "").await.unwrap();
         let quick = site.diff("/d/.snapshots/last", now.path_in("/d")).await.unwrap();
-        assert_eq!(quick, site.diff("/.snapshots/last/d", now.path_in("/d")).await.unwrap(), "R145");
-        for (dir, name) in [("/d", &format!("@{}", now.number)[..]), ("/d", "last"), ("/", "last")] {
-            site.remove_snapshot(dir, name).await.unwrap();
+        let walked = site.diff("/.snapshots/last/d", now.path_in("/d")).await.unwrap();
+        let only_in = |one: &[Difference], other: &[Difference]| {
+            Vec::from_iter(one.iter().filter(|it| !other.contains(it)).cloned())
+        };
+        assert!(quick == walked, "R145: {:?} and {:?}", only_in(&quick, &walked), only_in(&walked, &quick));
+        site.remove_snapshot("/d", &format!("@{}", now.number)).await.unwrap();
+    }
+    // The removal of a replaced tree runs in the background, and changes the other names of its files (R130).
+    wait_until_async("two snapshots have the same tree", async || {
+        for dir in ["/", "/d"] {
+            if site.try_exists(Path::new(dir).join(".snapshots/last")).await.unwrap() {
+                site.remove_snapshot(dir, "last").await.unwrap();
+            }
         }
-    }
-    for dir in ["/", "/d"] {
-        site.create_snapshot(dir, "last").await.unwrap();
-    }
+        for dir in ["/", "/d"] {
+            site.create_snapshot(dir, "last").await.unwrap();
+        }
+        site.diff("/.snapshots/last/d", "/d/.snapshots/last").await.unwrap().is_empty()
+    })
+    .await;
 }
 
 /// Writes at the target in the middle of a round. The write has to last, and has to stop the mirror.
