@@ -161,6 +161,14 @@ impl PageRange {
         Self::Records { end: [&key[..], &[0]].concat().into(), start: key }
     }
 
+    /// Returns the range that contains the object of a page, or exactly a body.
+    pub(crate) fn of_place(place: Place) -> Self {
+        match place {
+            Place::Page(object, _) => Self::of_object(object),
+            Place::Body(key) => Self::of_record(key),
+        }
+    }
+
     /// Returns where the range begins.
     pub(crate) fn start(&self) -> Cursor {
         match self {

@@ -31,11 +31,13 @@ impl Seal {
 
 impl Part {
     /// Returns the content of a range, with the seals of all that is lost in it.
-    pub fn sealed(mut self, content: &impl Content) -> Self {
+    pub fn sealed(self, content: &impl Content) -> Self {
+        Self { seals: Seal::read_all(content, self.lost_places()), ..self }
+    }
+
+    pub(crate) fn lost_places(&self) -> impl Iterator<Item = Place> {
         let lost = self.records.iter().filter(|(key, value)| keys::is_lost_body(key, value));
-        let bodies = lost.map(|(key, _)| Place::Body(key.clone()));
         let pages = self.objects.iter().flat_map(|it| it.lost_pages.iter().map(|at| Place::Page(it.object, *at)));
-        self.seals = Seal::read_all(content, bodies.chain(pages));
-        self
+        lost.map(|(key, _)| Place::Body(key.clone())).chain(pages)
     }
 }

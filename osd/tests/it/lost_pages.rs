@@ -138,6 +138,7 @@ async fn r183_two_survivors_with_different_damage_lose_nothing() {
         (0..2).all(|number| engine.read(rig.pg, rig.key(number), 0, 1 << 20).is_ok_and(|data| data == CONTENT[..]))
             && engine.scan(pg, &[1], &[], 999, 1 << 20).is_ok()
     };
+    assert!(is_whole(&rig.engines[2]), "the new copy could replace a member");
     wait_until_async("a scrub has repaired all copies", async || rig.engines.iter().all(is_whole)).await;
     assert_eq!([rig.get(BODIES[0]).await, rig.get(BODIES[1]).await], ["one", "two"].map(|body| Ok(Some(bytes(body)))));
 }

@@ -22,7 +22,7 @@ const MAX_TICKS: u8 = 20;
 /// Who waits for a step.
 enum Owner {
     Scrubber(Token),
-    /// The reads of clients that have failed in this range.
+    /// The reads of clients, or of syncs, that have failed in this range.
     Reads(PageRange),
 }
 
@@ -77,7 +77,7 @@ impl Pg {
         !self.has_too_few_members() && self.primary().is_some_and(|primary| primary.may_inspect())
     }
 
-    /// Begins to repair a range that a client cannot read, unless such a repair runs. The scrubber repeats its step.
+    /// Begins to repair a range that a client or a sync cannot read, unless such a repair runs. The scrubber repeats its step.
     pub(super) fn repair_for_reads(&mut self, range: PageRange) {
         let Some(primary) = self.primary().filter(|primary| !primary.repairs_for_reads()) else { return };
         if let Some(Inspection { owner: Owner::Scrubber(token), .. }) = primary.inspection.take() {

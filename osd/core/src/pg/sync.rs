@@ -6,8 +6,9 @@
 //! - Members are synced before the primary serves. A member stores all parts in one transaction at the end, so its
 //!   content is complete at any time. A member that lacks too much for that becomes a joiner.
 //! - Joiners are synced while writes go on. Their content is marked incomplete until the sync ends.
-//! - A page or a body that stays unreadable is sent as lost, with its seal (R183).
+//! - A page or a body that stays unreadable is repaired, or sent as lost ([`damage`]).
 
+mod damage;
 mod plan;
 
 use pando_proto::OsdId;
@@ -15,13 +16,13 @@ use pando_proto::OsdId;
 use self::plan::{Plan, Task};
 use super::inspect::Inspection;
 use super::peers::State;
-use super::unreadable::Unreadable;
+use super::unreadable::{RepairState, Unreadable};
 use super::{Pg, Primary, Role, Stage};
 use crate::message::{Page, PageQuery, PageRange};
 use crate::request::Action;
 use crate::span::{self, Patch, Span};
 use crate::tombstones::Tombstones;
-use crate::{Body, Change, CopyStatus, Message, Position};
+use crate::{Body, Change, CopyStatus, Message, Part, Position};
 
 /// A sync blocks new writes when writes have overtaken the read of a part this many times.
 const MAX_OVERTAKEN_READS: u8 = 3;
@@ -51,6 +52,8 @@ pub(super) struct Sync {
     pub blocks_writes: bool,
     /// The pause, in ticks, after the next error in reading the part.
     pause: u8,
+    /// The repairs that have ended since the last part was sent.
+    repairs: Vec<(PageRange, RepairState)>,
 }
 
 /// The step of a sync for the current part. The numbers are tickets.
@@ -121,8 +124,17 @@ impl Pg {
         peer.acked = 0;
         peer.is_required &= peer.confirmation_requested;
         let step = Step::Waiting(plan.next_task());
-        let sync =
-            Sync { is_live, plan, step, times_overtaken: 0, staged: 0, read_after: 0, blocks_writes: false, pause: 1 };
+        let sync = Sync {
+            is_live,
+            plan,
+            step,
+            times_overtaken: 0,
+            staged: 0,
+            read_after: 0,
+            blocks_writes: false,
+            pause: 1,
+            repairs: Vec::new(),
+        };
         peer.state = State::Syncing(Box::new(sync));
         self.announce_sync(osd);
         self.resume_syncs();
@@ -177,8 +189,11 @@ impl Pg {
         match (self.reader_of(ticket), page) {
             (Some((osd, Task::ReadJournal(_))), page @ Some(_)) => self.journal_read(osd, page),
             // The digest of a damaged page only makes the other copy ask for the content.
-            (Some((osd, _)), Some(page)) if !page.is_damaged || page.part.is_none() || self.may_send_loss(osd) => {
-                self.send_page(osd, page);
+            (Some((osd, task)), Some(page)) => {
+                let damaged = Vec::from_iter(page.part.iter().flat_map(Part::lost_places).map(PageRange::of_place));
+                if damaged.is_empty() || self.may_send_loss(osd, task, damaged) {
+                    self.send_page(osd, page);
+                }
             }
             (Some((osd, task)), _) => self.unreadable_for(osd, task),
             (None, page) => self.inspected(self.me, ticket, page),
@@ -188,23 +203,16 @@ impl Pg {
     /// The shell has read a patch. `None` means that one of its spans is unreadable.
     pub fn patch_read(&mut self, ticket: u64, patch: Option<Patch>) {
         match (self.reader_of(ticket), patch) {
-            (Some((osd, Task::Patch(spans))), Some(patch))
-                if patch.changes.iter().all(|change| change.lost_place().is_none()) || self.may_send_loss(osd) =>
-            {
-                self.send_patch(osd, spans, patch);
+            (Some((osd, Task::Patch(spans))), Some(patch)) => {
+                let damaged =
+                    Vec::from_iter(patch.changes.iter().filter_map(Change::lost_place).map(PageRange::of_place));
+                if damaged.is_empty() || self.may_send_loss(osd, Task::Patch(spans.clone()), damaged) {
+                    self.send_patch(osd, spans, patch);
+                }
             }
             (Some((osd, task)), _) => self.unreadable_for(osd, task),
             (None, _) => {}
         }
-    }
-
-    /// Returns whether the current part has been unreadable for so long that its damage is sent along. Another member must
-    /// not take over for that: it may have damage elsewhere, of which this copy has the last good page (R183).
-    fn may_send_loss(&mut self, osd: OsdId) -> bool {
-        let may =
-            self.configuration.has_lost_pages && self.sync_of(osd).is_some_and(|sync| sync.pause >= DAMAGED_PAUSE);
-        self.actions.extend(may.then_some(Action::ReportCopiedDamage));
-        may
     }
 
     /// Another copy has read a page of its content, for a sync or for a scrub.
@@ -229,20 +237,26 @@ impl Pg {
     /// A part for another copy cannot be read. A new write may replace it, so writes are not blocked. If the part stays
     /// unreadable, another member takes over.
     fn unreadable_for(&mut self, osd: OsdId, task: Task) {
-        let Some(primary) = self.primary() else { return };
-        let Some(sync) = primary.sync_of(osd) else { return };
-        let damaged = sync.pause >= DAMAGED_PAUSE;
-        sync.step = Step::Unreadable(task, sync.pause);
-        sync.pause = (sync.pause * 2).min(MAX_PAUSE);
-        sync.blocks_writes = false;
-        primary.recount_write_blockers();
-        if damaged {
+        let Some(sync) = self.sync_of(osd) else { return };
+        let pause = sync.pause;
+        sync.pause = (pause * 2).min(MAX_PAUSE);
+        self.pause_sync(osd, task, pause);
+        if pause >= DAMAGED_PAUSE {
             if self.step_down_damaged(Unreadable::Bytes) {
                 return;
             }
             self.actions.extend((self.configuration.members.len() == 1).then_some(Action::ReportStuckSync));
         }
         self.run_queued();
+    }
+
+    /// Lets a task run again after some ticks, and writes go on meanwhile.
+    fn pause_sync(&mut self, osd: OsdId, task: Task, ticks: u8) {
+        let Some(primary) = self.primary() else { return };
+        let Some(sync) = primary.sync_of(osd) else { return };
+        sync.step = Step::Unreadable(task, ticks);
+        sync.blocks_writes = false;
+        primary.recount_write_blockers();
     }
 
     /// At a tick, reads parts again that could not be read.
@@ -334,6 +348,7 @@ impl Pg {
         let Some(primary) = self.primary() else { return };
         let Some(sync) = primary.sync_of(osd) else { return };
         sync.times_overtaken = 0;
+        sync.repairs.clear();
         sync.pause = 1;
         sync.blocks_writes = false;
         if !sync.is_live && sync.staged > MAX_STAGED {

@@ -38,13 +38,24 @@ pub(super) struct Repair {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum RepairState {
+pub(super) enum RepairState {
     #[default]
     Untried,
     /// If the read fails again, another primary may still help.
     Tried,
     /// No member has a good copy. If each stepped down in turn, the last one could take no writes.
     Impossible,
+}
+
+impl RepairState {
+    /// Returns the state after a repair, unless that has to be repeated.
+    pub(super) fn after(outcome: &ScrubOutcome) -> Option<Self> {
+        match outcome {
+            ScrubOutcome::Busy => None,
+            ScrubOutcome::Damaged(DamageCause::NoGoodCopy | DamageCause::CopiesDiffer) => Some(Self::Impossible),
+            _ => Some(Self::Tried),
+        }
+    }
 }
 
 /// The kind of damage.
@@ -149,16 +160,11 @@ impl Pg {
             due.push(*token);
             if repair.place.as_ref() == Some(range) {
                 repair.attempts = repair.attempts.saturating_add(1);
-                repair.state = match outcome {
-                    ScrubOutcome::Busy => repair.state,
-                    ScrubOutcome::Damaged(DamageCause::NoGoodCopy | DamageCause::CopiesDiffer) => {
-                        RepairState::Impossible
-                    }
-                    _ => RepairState::Tried,
-                };
+                repair.state = RepairState::after(outcome).unwrap_or(repair.state);
             }
         }
         due.into_iter().for_each(|token| self.try_read(token));
+        self.note_repair_for_syncs(range, outcome);
     }
 
     /// At a tick, repeats the reads that have failed.

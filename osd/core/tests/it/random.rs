@@ -114,6 +114,21 @@ fn r183_a_copy_that_is_compared_in_full_keeps_the_last_good_page() {
     }
 }
 
+/// The member with the good page may be the one that the new copy replaces.
+#[test]
+fn r183_a_new_copy_gets_each_page_that_a_member_can_read() {
+    for seed in 0..20 {
+        println!("seed {seed}");
+        let mut world = run(seed, 200);
+        world.lose_pages(false);
+        let replaced = world.replace_a_disk();
+        world.settle();
+        world.check_new_copy(replaced);
+        world.scrub_all_objects();
+        finish(&mut world);
+    }
+}
+
 #[test]
 fn without_faults_everything_is_acknowledged() {
     for seed in 0..20 {

@@ -52,6 +52,13 @@ impl World {
         self.restart(node);
     }
 
+    /// Checks that a new copy lacks only the objects that no other member can read.
+    pub fn check_new_copy(&self, node: usize) {
+        for object in self.nodes[node].disk.lost.keys() {
+            assert!(self.nodes.iter().all(|other| other.disk.lost.contains_key(object)), "a member has {object}");
+        }
+    }
+
     /// Checks that each object is right or unreadable, and right if one of the `kept` copies could read it.
     pub fn check_lost_pages(&self, kept: usize) {
         for (node, copies) in self.nodes.iter().flat_map(|node| (1..1 << NODES).map(move |copies| (node, copies))) {

@@ -1,0 +1,56 @@
+//! A sync that meets damaged pages or bodies. It repairs them from the members, and sends them as lost only if no member
+//! has them (R183).
+
+use pando_proto::OsdId;
+
+use super::plan::Task;
+use super::{DAMAGED_PAUSE, Step};
+use crate::message::PageRange;
+use crate::pg::Pg;
+use crate::pg::peers::State;
+use crate::pg::unreadable::RepairState;
+use crate::request::Action;
+use crate::scrub::ScrubOutcome;
+
+impl Pg {
+    /// Returns true if a part may be sent although these objects or bodies are damaged. Otherwise its task runs again later.
+    pub(super) fn may_send_loss(&mut self, osd: OsdId, task: Task, damaged: Vec<PageRange>) -> bool {
+        let has_writes = self.configuration.members.len() > 1 && !self.has_too_few_members();
+        let has_lost_pages = self.configuration.has_lost_pages;
+        let Some(sync) = self.sync_of(osd) else { return false };
+        // A member that is synced before the primary serves stays a member, and keeps its pages by their seals.
+        let repairable = if has_writes && sync.is_live { damaged } else { Vec::new() };
+        let state_of = |range| sync.repairs.iter().find(|(it, _)| it == range).map(|(_, state)| *state);
+        if let Some(range) = repairable.iter().find(|range| state_of(*range).is_none()) {
+            self.pause_sync(osd, task, 1);
+            if self.may_repair() {
+                self.repair_for_reads(range.clone());
+            }
+            self.run_queued();
+            return false;
+        }
+        // Another member must not take over for damage that it shares.
+        let is_hopeless = repairable.iter().all(|range| state_of(range) == Some(RepairState::Impossible));
+        if is_hopeless && has_lost_pages && sync.pause >= DAMAGED_PAUSE {
+            self.actions.push(Action::ReportCopiedDamage);
+            return true;
+        }
+        self.unreadable_for(osd, task);
+        false
+    }
+
+    /// Tells the syncs that wait for damaged parts how the repair of a range has ended.
+    pub(in crate::pg) fn note_repair_for_syncs(&mut self, range: &PageRange, outcome: &ScrubOutcome) {
+        let Some((primary, state)) = self.primary().zip(RepairState::after(outcome)) else { return };
+        for peer in primary.peers.values_mut() {
+            if let State::Syncing(sync) = &mut peer.state
+                && let Step::Unreadable(task, _) = &sync.step
+                && sync.repairs.iter().all(|(it, _)| it != range)
+            {
+                sync.step = Step::Waiting(task.clone());
+                sync.repairs.push((range.clone(), state));
+            }
+        }
+        self.resume_syncs();
+    }
+}
