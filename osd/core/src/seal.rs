@@ -22,17 +22,11 @@ pub struct Seal {
     pub checksum: u32,
 }
 
-impl Seal {
-    /// Returns the seals of these places, as far as they are readable.
-    pub(crate) fn read_all(content: &impl Content, places: impl Iterator<Item = Place>) -> Vec<Self> {
-        places.filter_map(|place| Some(Self { checksum: content.stored_checksum(&place)?, place })).collect()
-    }
-}
-
 impl Part {
     /// Returns the content of a range, with the seals of all that is lost in it.
     pub fn sealed(self, content: &impl Content) -> Self {
-        Self { seals: Seal::read_all(content, self.lost_places()), ..self }
+        let seal = |place| Some(Seal { checksum: content.stored_checksum(&place)?, place });
+        Self { seals: self.lost_places().filter_map(seal).collect(), ..self }
     }
 
     pub(crate) fn lost_places(&self) -> impl Iterator<Item = Place> {

@@ -158,8 +158,6 @@ impl Patch {
                 break;
             }
         }
-        let seals = Seal::read_all(content, patch.changes.iter().filter_map(Change::lost_place));
-        patch.changes.extend(seals.into_iter().map(Change::Keep));
         Ok(patch)
     }
 

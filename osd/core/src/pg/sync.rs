@@ -54,6 +54,8 @@ pub(super) struct Sync {
     pause: u8,
     /// The repairs that have ended since the last part was sent.
     repairs: Vec<(PageRange, RepairState)>,
+    /// The next read waits until this write, which may be a repair, is durable.
+    repaired_at: u64,
 }
 
 /// The step of a sync for the current part. The numbers are tickets.
@@ -96,7 +98,7 @@ impl Sync {
         send: impl Fn(Body) -> Action,
     ) -> Option<Action> {
         let Step::Waiting(task) = &self.step else { return None };
-        if durable < self.plan.needs_durable() {
+        if durable < self.plan.needs_durable().max(self.repaired_at) {
             return None;
         }
         self.read_after = durable;
@@ -134,6 +136,7 @@ impl Pg {
             blocks_writes: false,
             pause: 1,
             repairs: Vec::new(),
+            repaired_at: 0,
         };
         peer.state = State::Syncing(Box::new(sync));
         self.announce_sync(osd);

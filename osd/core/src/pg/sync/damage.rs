@@ -12,6 +12,9 @@ use crate::pg::unreadable::RepairState;
 use crate::request::Action;
 use crate::scrub::ScrubOutcome;
 
+/// The pause, in ticks, after a repair without a result. Writes may have waited as long for it.
+const BUSY_PAUSE: u8 = 20;
+
 impl Pg {
     /// Returns true if a part may be sent although these objects or bodies are damaged. Otherwise its task runs again later.
     pub(super) fn may_send_loss(&mut self, osd: OsdId, task: Task, damaged: Vec<PageRange>) -> bool {
@@ -35,19 +38,27 @@ impl Pg {
             self.actions.push(Action::ReportCopiedDamage);
             return true;
         }
+        // The reads of the members may have failed only once.
+        sync.repairs.retain(|(_, state)| *state != RepairState::Impossible);
         self.unreadable_for(osd, task);
         false
     }
 
     /// Tells the syncs that wait for damaged parts how the repair of a range has ended.
     pub(in crate::pg) fn note_repair_for_syncs(&mut self, range: &PageRange, outcome: &ScrubOutcome) {
-        let Some((primary, state)) = self.primary().zip(RepairState::after(outcome)) else { return };
+        let tail = self.stored.position.seq;
+        let Some(primary) = self.primary() else { return };
         for peer in primary.peers.values_mut() {
             if let State::Syncing(sync) = &mut peer.state
                 && let Step::Unreadable(task, _) = &sync.step
                 && sync.repairs.iter().all(|(it, _)| it != range)
             {
+                let Some(state) = RepairState::after(outcome) else {
+                    sync.step = Step::Unreadable(task.clone(), BUSY_PAUSE);
+                    continue;
+                };
                 sync.step = Step::Waiting(task.clone());
+                sync.repaired_at = tail;
                 sync.repairs.push((range.clone(), state));
             }
         }
