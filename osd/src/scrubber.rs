@@ -218,7 +218,7 @@ impl Scrubber {
         }
     }
 
-    /// Notes in the records where a sync has sent damage. That makes a scrub due also for a later primary (R183).
+    /// Notes in the records where a sync has met damage. That makes a scrub due also for a later primary (R183).
     async fn store_copied_damage(&self) {
         let map = self.osd.map.current();
         for pg in Vec::from_iter(self.led_pgs(&map).map(|(pg, _)| pg)) {

@@ -12,7 +12,7 @@ const STUCK_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Suspect {
-    /// The stored result of the last scrub does not show yet that a sync has copied damage.
+    /// The stored result of the last scrub does not show yet that a sync has met damage.
     has_copied_damage: bool,
     stuck_at: Option<Instant>,
 }
@@ -38,7 +38,7 @@ impl Suspects {
         self.0.contains_key(&pg)
     }
 
-    /// Returns true once after a sync has copied damage.
+    /// Returns true once after a sync has met damage.
     pub fn take_copied_damage(&self, pg: PgId) -> bool {
         self.0.get_mut(&pg).is_some_and(|mut suspect| std::mem::take(&mut suspect.has_copied_damage))
     }

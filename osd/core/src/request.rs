@@ -236,7 +236,7 @@ pub enum Action {
     Reply(Token, Result<Reply, Error>),
     /// The step of a scrub with this token has ended.
     Scrubbed(Token, crate::ScrubOutcome),
-    /// A sync has sent a page or a body as lost. Let a scrub repair it, or name its file (R183).
+    /// A sync has met damage, which it repairs or sends as lost. The placement group needs a scrub (R183).
     ReportCopiedDamage,
     /// A sync cannot go on, because this copy cannot read a part, and no other member can take over.
     ReportStuckSync,

@@ -27,6 +27,7 @@ impl Pg {
         if let Some(range) = repairable.iter().find(|range| state_of(*range).is_none()) {
             self.pause_sync(osd, task, 1);
             if self.may_repair() {
+                self.actions.push(Action::ReportCopiedDamage);
                 self.repair_for_reads(range.clone());
             }
             self.run_queued();
