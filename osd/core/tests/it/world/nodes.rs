@@ -247,8 +247,7 @@ impl World {
                     Action::ReadPatch { ticket, spans } => node.jobs.push(Job::Patch(ticket, spans)),
                     Action::PauseSync { ticket, .. } => node.jobs.push(Job::Pause(ticket)),
                     Action::Scrubbed(token, outcome) => self.scrubbed(token, outcome),
-                    Action::ReportCopiedDamage => self.syncs.copied_losses += 1,
-                    Action::ReportStuckSync => {}
+                    Action::ReportCopiedDamage | Action::ReportStuckSync => {}
                     Action::ReportLoss(osd) => {
                         panic!("osd.{at} is said to have lost what {osd} knows of: {}", self.describe())
                     }
@@ -264,6 +263,9 @@ impl World {
     pub(super) fn send(&mut self, from: usize, to: usize, message: Message) {
         match &message.body {
             Body::Patch { .. } => self.syncs.patches += 1,
+            Body::Install { part, .. } if part.objects.iter().any(|it| !it.lost_pages.is_empty()) => {
+                self.syncs.copied_losses += 1;
+            }
             Body::Inspect { .. } => self.syncs.undone += 1,
             Body::Begin { progress, .. } if ![Cursor::default(), Cursor::End].contains(&progress.cursor) => {
                 self.syncs.resumed += 1;
