@@ -1,5 +1,5 @@
 //! A sync that meets damaged pages or bodies. It repairs them from the members, and sends them as lost only if no member
-//! has them (R183).
+//! has them, or if the group takes no writes (R183).
 
 use pando_proto::OsdId;
 
@@ -21,7 +21,7 @@ impl Pg {
         let has_writes = self.configuration.members.len() > 1 && !self.has_too_few_members();
         let has_lost_pages = self.configuration.has_lost_pages;
         let Some(sync) = self.sync_of(osd) else { return false };
-        // A member that is synced before the primary serves stays a member, and keeps its pages by their seals.
+        // A repair is a write, so none is possible before the primary serves.
         let repairable = if has_writes && sync.is_live { damaged } else { Vec::new() };
         let state_of = |range| sync.repairs.iter().find(|(it, _)| it == range).map(|(_, state)| *state);
         if let Some(range) = repairable.iter().find(|range| state_of(*range).is_none()) {
