@@ -237,7 +237,7 @@ pub enum Action {
     /// The step of a scrub with this token has ended.
     Scrubbed(Token, crate::ScrubOutcome),
     /// A sync has met damage, which it repairs or sends as lost. The placement group needs a scrub (R183).
-    ReportCopiedDamage,
+    RequestScrub,
     /// A sync cannot go on, because this copy cannot read a part, and no other member can take over.
     ReportStuckSync,
     /// Wait as long as more urgent work needs the disks, then call [`Pg::continue_sync`](crate::Pg::continue_sync).

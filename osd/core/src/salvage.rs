@@ -1,9 +1,11 @@
-//! Reads of an object that go on behind its damaged pages, so that another copy can get all the rest (R183).
+//! The readable pages of a damaged object, from one copy or from several (R183).
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use pando_proto::checksum::PAGE_BYTES;
 
-use crate::{Content, ObjectKey};
+use crate::{Content, ObjectCopy, ObjectKey};
 
 /// The readable bytes and the lost pages of a part of an object.
 #[derive(Debug, Default)]
@@ -32,5 +34,66 @@ impl Salvage {
             }
         }
         Ok(salvage)
+    }
+}
+
+impl ObjectCopy {
+    /// Returns the whole object, if each page is readable on some copy, and the copies agree in all that they can read.
+    pub(crate) fn combine(copies: &[&Self]) -> Option<Self> {
+        let first = copies.first()?;
+        let pages: BTreeMap<u64, Bytes> = copies.iter().flat_map(|copy| copy.pages_with_data()).collect();
+        let agrees = |copy: &&Self| {
+            let expected = pages.iter().filter(|(offset, _)| !copy.has_lost(**offset));
+            (copy.object, copy.header) == (first.object, first.header)
+                && copy.pages_with_data().eq(expected.map(|(offset, data)| (*offset, data.clone())))
+        };
+        let is_whole = first.lost_pages.iter().all(|offset| copies.iter().any(|copy| !copy.has_lost(*offset)));
+        let Self { object, header, .. } = **first;
+        (is_whole && copies.iter().all(agrees)).then(|| Self {
+            object,
+            header,
+            pieces: pages.into_iter().collect(),
+            lost_pages: Vec::new(),
+        })
+    }
+
+    fn has_lost(&self, offset: u64) -> bool {
+        self.lost_pages.binary_search(&offset).is_ok()
+    }
+
+    /// Returns the readable pages that are not all zeros, with their offsets. Each piece begins with a page.
+    fn pages_with_data(&self) -> impl Iterator<Item = (u64, Bytes)> {
+        let pages = self.pieces.iter().flat_map(|(offset, data)| {
+            (*offset..).step_by(PAGE_BYTES).zip(data.chunks(PAGE_BYTES).map(|page| data.slice_ref(page)))
+        });
+        pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pando_proto::Ino;
+
+    use super::*;
+
+    /// Returns a copy with one page for each letter. `?` is lost, and `.` a hole.
+    fn copy(pages: &str) -> ObjectCopy {
+        let numbered = || (0..).step_by(PAGE_BYTES).zip(pages.bytes());
+        let with_data = numbered().filter(|(_, letter)| letter.is_ascii_alphabetic());
+        ObjectCopy {
+            object: ObjectKey { ino: Ino(7), index: 0 },
+            header: crate::ObjectHeader { size: (pages.len() * PAGE_BYTES) as u64, ..Default::default() },
+            pieces: with_data.map(|(offset, letter)| (offset, vec![letter; PAGE_BYTES].into())).collect(),
+            lost_pages: numbered().filter(|(_, letter)| *letter == b'?').map(|(offset, _)| offset).collect(),
+        }
+    }
+
+    #[test]
+    fn r183_copies_are_combined_only_if_they_agree_and_have_all_pages() {
+        let combine = |one, other| ObjectCopy::combine(&[&copy(one), &copy(other)]);
+        assert_eq!(combine("?b?d", "a?.d"), Some(copy("ab.d")));
+        for (one, other) in [("?b?", "a??"), ("?bc", "a?x"), ("?bc", "a?."), ("?b", "a?.")] {
+            assert_eq!(combine(one, other), None, "{one} and {other}");
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pando_proto::mon::DamageCause;
 
-use crate::message::{Cursor, Page, PageRange};
+use crate::message::{Cursor, ObjectCopy, Page, PageRange, Part};
 
 /// Result of one step of a scrub.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,6 +87,13 @@ pub(crate) fn choose_good(answers: &[Answer]) -> Result<(&Page, u64), DamageCaus
         return Err(DamageCause::CopiesDiffer);
     }
     Ok((best, (answers.len() - votes(best)) as u64))
+}
+
+/// Returns the content of a range with one object, from copies that are damaged in different pages (R183).
+pub(crate) fn combine(range: &PageRange, answers: &[Answer]) -> Option<Part> {
+    let parts = answers.iter().flatten().filter_map(|page| page.part.as_ref()).filter(|part| part.range == *range);
+    let copies = parts.map(|part| part.objects.as_array().map(|[copy]| copy)).collect::<Option<Vec<_>>>()?;
+    Some(Part { objects: vec![ObjectCopy::combine(&copies)?], ..Part::empty(range.clone()) })
 }
 
 #[cfg(test)]

@@ -517,7 +517,7 @@ impl Task {
                     Action::PauseSync { ticket, joiner } => self.pause_sync(ticket, joiner),
                     Action::Confirm(osd) => self.confirm(osd),
                     Action::Demote(osd) => self.demote(osd),
-                    Action::ReportCopiedDamage => self.osd.suspects.note_copied_damage(self.id),
+                    Action::RequestScrub => self.osd.suspects.note_copied_damage(self.id),
                     Action::ReportStuckSync => self.osd.suspects.note_stuck_sync(self.id),
                     Action::ReportLoss(osd) => self.report_loss(osd),
                 }

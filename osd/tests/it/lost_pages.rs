@@ -144,6 +144,19 @@ async fn r183_two_survivors_with_different_damage_lose_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn r183_copies_with_damage_in_different_pages_of_one_object_are_combined() {
+    let mut rig = Rig::new(3).await;
+    for (engine, offset) in rig.engines.iter().zip([0, 199_999]) {
+        assert!(engine.corrupt_block(rig.pg, rig.key(0), offset));
+    }
+    rig.replace_last().await;
+    rig.cluster.placed(3).await;
+    for engine in &rig.engines {
+        assert_eq!(engine.read(rig.pg, rig.key(0), 0, 1 << 20).unwrap(), CONTENT[..]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn r183_a_copy_that_returns_gets_a_damaged_write_as_lost() {
     let mut rig = Rig::new(3).await;
     rig.stop_last().await;

@@ -13,7 +13,7 @@ use super::unreadable::Unreadable;
 use super::{Pg, Primary, Role, Stage, install_changes};
 use crate::message::{Page, PageQuery, PageRange};
 use crate::request::{Action, Token};
-use crate::scrub::{Answer, ScrubOutcome, choose_good, is_outvoted, judge};
+use crate::scrub::{Answer, ScrubOutcome, choose_good, combine, is_outvoted, judge};
 use crate::{Body, Change};
 
 /// Ticks after which a step ends without all answers.
@@ -157,6 +157,13 @@ impl Pg {
             Ok((_, 0)) => return ScrubOutcome::Repaired(0),
             Ok((Page { part: Some(part), .. }, bad_copies)) if part.range == *range => (part.clone(), bad_copies),
             Ok(_) => return ScrubOutcome::Busy,
+            // Only this level makes a damaged copy name its lost pages.
+            Err(DamageCause::NoGoodCopy)
+                if self.configuration.has_lost_pages
+                    && let Some(part) = combine(range, answers) =>
+            {
+                (part, answers.len() as u64)
+            }
             Err(cause) => return ScrubOutcome::Damaged(cause),
         };
         if self.fullness() != Fullness::NotFull {

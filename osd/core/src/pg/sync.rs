@@ -194,7 +194,7 @@ impl Pg {
             // The digest of a damaged page only makes the other copy ask for the content.
             (Some((osd, task)), Some(page)) => {
                 let damaged = Vec::from_iter(page.part.iter().flat_map(Part::lost_places).map(PageRange::of_place));
-                if damaged.is_empty() || self.may_send_loss(osd, task, damaged) {
+                if damaged.is_empty() || self.handle_damage(osd, task, damaged) {
                     self.send_page(osd, page);
                 }
             }
@@ -209,7 +209,7 @@ impl Pg {
             (Some((osd, Task::Patch(spans))), Some(patch)) => {
                 let damaged =
                     Vec::from_iter(patch.changes.iter().filter_map(Change::lost_place).map(PageRange::of_place));
-                if damaged.is_empty() || self.may_send_loss(osd, Task::Patch(spans.clone()), damaged) {
+                if damaged.is_empty() || self.handle_damage(osd, Task::Patch(spans.clone()), damaged) {
                     self.send_patch(osd, spans, patch);
                 }
             }

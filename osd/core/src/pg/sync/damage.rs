@@ -16,8 +16,9 @@ use crate::scrub::ScrubOutcome;
 const BUSY_PAUSE: u8 = 20;
 
 impl Pg {
-    /// Returns true if a part may be sent although these objects or bodies are damaged. Otherwise its task runs again later.
-    pub(super) fn may_send_loss(&mut self, osd: OsdId, task: Task, damaged: Vec<PageRange>) -> bool {
+    /// Takes the next step for a part with these damaged objects or bodies. Returns true if it may be sent as it is.
+    /// Otherwise its task runs again later.
+    pub(super) fn handle_damage(&mut self, osd: OsdId, task: Task, damaged: Vec<PageRange>) -> bool {
         let has_writes = self.configuration.members.len() > 1 && !self.has_too_few_members();
         let has_lost_pages = self.configuration.has_lost_pages;
         let Some(sync) = self.sync_of(osd) else { return false };
@@ -27,7 +28,7 @@ impl Pg {
         if let Some(range) = repairable.iter().find(|range| state_of(*range).is_none()) {
             self.pause_sync(osd, task, 1);
             if self.may_repair() {
-                self.actions.push(Action::ReportCopiedDamage);
+                self.actions.push(Action::RequestScrub);
                 self.repair_for_reads(range.clone());
             }
             self.run_queued();
@@ -36,7 +37,7 @@ impl Pg {
         // Another member must not take over for damage that it shares.
         let is_hopeless = repairable.iter().all(|range| state_of(range) == Some(RepairState::Impossible));
         if is_hopeless && has_lost_pages && sync.pause >= DAMAGED_PAUSE {
-            self.actions.push(Action::ReportCopiedDamage);
+            self.actions.push(Action::RequestScrub);
             return true;
         }
         // The reads of the members may have failed only once.

@@ -247,7 +247,7 @@ impl World {
                     Action::ReadPatch { ticket, spans } => node.jobs.push(Job::Patch(ticket, spans)),
                     Action::PauseSync { ticket, .. } => node.jobs.push(Job::Pause(ticket)),
                     Action::Scrubbed(token, outcome) => self.scrubbed(token, outcome),
-                    Action::ReportCopiedDamage | Action::ReportStuckSync => {}
+                    Action::RequestScrub | Action::ReportStuckSync => {}
                     Action::ReportLoss(osd) => {
                         panic!("osd.{at} is said to have lost what {osd} knows of: {}", self.describe())
                     }
