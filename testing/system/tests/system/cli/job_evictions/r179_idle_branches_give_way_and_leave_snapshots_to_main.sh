@@ -11,11 +11,11 @@ push fourth -- true; [ "$(grep -o '^pando: /ci/[a-z]*: this idle' message | cut 
 pando quota set /ci --snapshots 100; push second -- sh -ec '[ ! -e new ]; touch again'; pando stat /ci/second/again
 wait_for is_gone third
 
-# The reserve is a quarter of the limit, so it needs 9 snapshots to cover 3. The jobs above may have left only 8.
-pando snapshot create /ci/photographed more
+# The reserve is a quarter of the limit. It has to cover 3 snapshots, and all those of jobs, which may end at any time.
+for number in {1..40}; do pando snapshot create /ci/photographed "more$number"; done
 pando quota set /ci --snapshots $(($(count) + 3))
-fails push fifth --max-outage 1 -- true; grep 'branches leave to other jobs' message
-pando run /ci/busy --at src --max-outage 1 -- true
-job --promote --max-outage 1 -- touch main
+fails push fifth --max-outage 10 -- true; cat message; grep 'branches leave to other jobs' message
+pando run /ci/busy --at src -- true 2>message
+job --promote -- touch main 2>>message; fails grep 'the job waits' message
 for name in pinned photographed nested mounted busy; do pando stat /ci/$name/new; done; pando stat /ci/empty
 pando workspace close open; pando umount shown
