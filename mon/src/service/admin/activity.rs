@@ -31,6 +31,7 @@ pub(super) fn summarize(
     let health = status.health.unwrap_or_default();
     let warnings = status.warnings.iter().filter(|warning| !health.problems.contains(warning));
     let floods = ranks.iter().filter_map(|rank| clients::describe_flood(&map, &observer.recent, rank));
+    let data_pool = map.pools.get(&map.data_pool()).filter(|_| !map.stores.data_in_bucket);
     mon::GetActivityResponse {
         at_millis: leader.wall_millis(),
         cluster_id: hex_id(&map.cluster_id),
@@ -49,6 +50,9 @@ pub(super) fn summarize(
         saved_bytes: status.saved_bytes,
         used_bytes: status.used_bytes,
         writable_bytes: status.writable_bytes,
+        total_bytes: if map.stores.data_in_bucket { 0 } else { status.total_bytes },
+        copies: data_pool.map_or(0, |pool| pool.size),
+        omitted_directories: directories.len().saturating_sub(super::directories::MAX_DIRECTORIES) as u32,
         directories: super::directories::largest(directories),
         mirrors: mirrors.into_iter().take(super::directories::MAX_DIRECTORIES).map(|end| end.report).collect(),
     }

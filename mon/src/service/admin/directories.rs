@@ -185,16 +185,22 @@ pub(super) async fn list_children(
     let target = Some(Target { base: subtree.root.0, path: request.path });
     let listing = async {
         let mut largest: Vec<ChildUsage> = Vec::new();
+        let mut answer = mon::ListUsageResponse::default();
         let mut after = Bytes::new();
         loop {
             let request = GetUsageRequest { target: target.clone(), want_children: true, after, ..Default::default() };
             let page = rank.get_usage(request).await?.into_inner();
             largest.extend(page.children);
             largest.sort_by_key(|child| Reverse(child.usage.map(|usage| (usage.bytes, usage.files))));
-            largest.truncate(MAX_CHILDREN);
+            for child in largest.drain(MAX_CHILDREN.min(largest.len())..) {
+                let usage = child.usage.unwrap_or_default();
+                answer.omitted_children += 1;
+                answer.omitted_bytes = answer.omitted_bytes.saturating_add(usage.bytes);
+                answer.omitted_files = answer.omitted_files.saturating_add(usage.files);
+            }
             if page.next_after.is_empty() {
                 let children = largest.into_iter().map(|child| describe_child(map, id, Ino(page.ino), child)).collect();
-                return Ok(mon::ListUsageResponse { usage: page.usage, children });
+                return Ok(mon::ListUsageResponse { usage: page.usage, children, ..answer });
             }
             after = page.next_after;
         }
