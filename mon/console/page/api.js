@@ -11,12 +11,16 @@ export class CallError extends Error {
   }
 }
 
-/** Moves a ticket from the address into the storage of this tab, so that a copied link does not contain it. */
+/**
+ * Moves a ticket from the address into the storage of this tab, so that a copied link does not contain it. Returns true
+ * if there was one.
+ */
 export function takeTicket() {
   const ticket = /^#ticket=([\w.~-]*)/.exec(location.hash)?.[1];
-  if (ticket === undefined) return;
+  if (ticket === undefined) return false;
   sessionStorage.setItem("ticket", ticket);
   history.replaceState(null, "", "#overview");
+  return true;
 }
 
 export function forgetTicket() {

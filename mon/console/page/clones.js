@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { element } from "./dom.js";
 import { clock, plural, roughTime } from "./format.js";
-import { card, empty, sentence, table } from "./widgets.js";
+import { card, empty, failure, table } from "./widgets.js";
 
 /** The list reads all shards, so it is not fetched for each update. */
 const LISTING_MILLIS = 5000;
@@ -32,15 +32,15 @@ export class CloneList {
     this.listedAt = Date.now();
     get("clones").then(
       (listing) => (this.listing = listing),
-      (error) => (this.listing = { failure: error.status === 403 ? "only an administrator sees them" : error.message }),
+      (error) => (this.listing = { cause: error.status === 403 ? "only an administrator sees them" : error.message }),
     );
   }
 
   card() {
-    const { count, clones, failure } = this.listing;
-    if (failure) return card("Clones", empty(failure));
-    if (count === 0) return card("Clones", element("p.empty", sentence("None. See `pando run --help`.")));
-    const all = sentence(`${plural(count, "clone")}. \`pando clone --list\` shows all, with their own bytes.`);
-    return card("Clones", table(COLUMNS, clones), element("p.empty", all));
+    const { count, clones, cause } = this.listing;
+    if (cause) return card("Clones", failure(cause));
+    if (count === 0) return card("Clones", empty("None. See `pando run --help`."));
+    const all = `${plural(count, "clone")}. \`pando clone --list\` shows all, with their own bytes.`;
+    return card("Clones", table(COLUMNS, clones), empty(all));
   }
 }

@@ -16,11 +16,8 @@ export class Details {
     this.refresh = refresh;
     this.root.onclick = ({ target }) => {
       const { action, rank } = target.dataset;
-      if (action === "close") this.select(null);
+      if (action === "close") this.close();
       else if (action) this.change(action, rank === undefined ? null : Number(rank));
-    };
-    this.root.onkeydown = ({ key }) => {
-      if (key === "Escape") this.select(null);
     };
   }
 
@@ -32,8 +29,17 @@ export class Details {
     this.refresh();
   }
 
+  /** Hides the panel, and returns the focus to the subtree's tile. */
+  close() {
+    if (this.selected === null) return;
+    document.querySelector(`[data-subtree="${this.selected}"]`)?.focus({ preventScroll: true });
+    this.select(null);
+  }
+
   async change(action, rank) {
     this.refusal = null;
+    // The change disables or removes the pressed button, which would lose the focus.
+    this.root.focus();
     try {
       await post(`subtrees/${this.selected}/${action}`, { rank });
     } catch (error) {
@@ -59,11 +65,13 @@ export class Details {
     this.root.hidden = !subtree || !explanation;
     if (this.root.hidden) return;
     const { id, path, rank, pin, pause_micros } = subtree;
+    const pinned = explanation.has_own_pin ? "It" : "A subtree above it";
     render(
       this.root,
       element("div.spread", element("h2", path), element("button", { "data-action": "close" }, "Close")),
       element("p", element("b", `subtree.${id} is at mds.${rank}. `), sentence(`${explanation.why}.`)),
-      pin !== null && element("p", `${explanation.has_own_pin ? "It" : "A subtree above it"} is pinned to mds.${pin}.`),
+      // A pin to the present rank is the explanation.
+      pin !== null && pin !== rank && element("p", `${pinned} is pinned to mds.${pin}.`),
       element(
         "div.figures",
         figure("Ops/s", count(subtree.ops_per_s)),

@@ -41,8 +41,8 @@ export function clock(millis) {
   return day === DAY.format(Date.now()) ? CLOCK.format(millis) : `${day} ${CLOCK.format(millis)}`;
 }
 
-export function plural(number, noun) {
-  return `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+export function plural(number, noun, nouns = `${noun}s`) {
+  return `${count(number)} ${number === 1 ? noun : nouns}`;
 }
 
 /** Returns the time until a disk or pool is full. */

@@ -1,6 +1,7 @@
 // The frame of the console: the choice of the page, its updates, and the states without figures.
 //
-// A page has a `root`, the `selection` of the activity that it needs, and `update`. It may have `load`, for further data.
+// A page has a `root`, the `selection` of the activity that it needs, and `update`. It may have `load`, for further data,
+// and `escape`, for that key. An address may continue after the name of its page, as in `#storage/home`.
 
 import { CallError, forgetTicket, get, takeTicket } from "./api.js";
 import { ClientsPage } from "./clients.js";
@@ -10,7 +11,7 @@ import { MembersPage } from "./members.js";
 import { OverviewPage } from "./overview.js";
 import { StoragePage } from "./storage.js";
 import { SubtreesPage } from "./subtrees.js";
-import { badge, sentence } from "./widgets.js";
+import { badge, sentence, withCommands } from "./widgets.js";
 
 const UPDATE_MILLIS = 1000;
 /** Older figures are hidden, for example when a notebook wakes up. */
@@ -33,9 +34,19 @@ let timer;
 let lastRound = 0;
 let updatedAt;
 
+function pageInAddress() {
+  const [hash] = location.hash.split("/");
+  return PAGES.has(hash) ? hash : "#overview";
+}
+
+function followAddress() {
+  const hasTicket = takeTicket();
+  if (!hasTicket && page instanceof PAGES.get(pageInAddress())) update();
+  else openPage();
+}
+
 function openPage() {
-  takeTicket();
-  const hash = PAGES.has(location.hash) ? location.hash : "#overview";
+  const hash = pageInAddress();
   for (const link of document.querySelectorAll("nav a")) link.ariaCurrent = link.hash === hash ? "page" : null;
   page = new (PAGES.get(hash))(update);
   main.hidden = true;
@@ -93,6 +104,7 @@ function showFailure(error) {
   const title = FAILURES[error.status] ?? "No figures";
   const tone = error.status === 401 ? "warning" : "bad";
   const since = updatedAt ? `The last figures were from ${clock(updatedAt)}. ` : "";
+  const cause = sentence(`${error.message}.`);
   main.hidden = true;
   showState(tone, title);
   render(footer);
@@ -102,7 +114,8 @@ function showFailure(error) {
       `section.card.failure.${tone}`,
       { role: "alert" },
       element("h1", title),
-      element("p", sentence(`${error.message}.`)),
+      // The texts about a lost connection and about a ticket contain no paths.
+      element("p", [0, 401].includes(error.status) ? withCommands(cause) : cause),
       error.status !== 401 && element("p.muted", `${since}This page keeps trying.`),
     ),
   );
@@ -122,7 +135,11 @@ footer.onclick = (event) => {
   forgetTicket();
   openPage();
 };
-addEventListener("hashchange", openPage);
+addEventListener("hashchange", followAddress);
+// The focus may be anywhere, or on no element.
+addEventListener("keydown", ({ key }) => {
+  if (key === "Escape") page.escape?.();
+});
 document.addEventListener("visibilitychange", update);
 applyTheme();
-openPage();
+followAddress();

@@ -78,7 +78,7 @@ export class OverviewPage {
   }
 }
 
-function verdict({ health, ranks, osds, client_count, writable_bytes, pools }) {
+function verdict({ health, ranks, osds, client_count, pools, ...space }) {
   const times = pools.map((pool) => pool.seconds_until_full).filter((seconds) => seconds !== null);
   const runningOsds = osds.filter((osd) => !["down", "hanging"].includes(osd.state));
   return element(
@@ -94,17 +94,31 @@ function verdict({ health, ranks, osds, client_count, writable_bytes, pools }) {
       figure("Ranks up", `${ranks.filter((rank) => rank.is_up).length} of ${ranks.length}`),
       figure("OSDs up", `${runningOsds.length} of ${osds.length}`),
       figure("Clients", count(client_count)),
-      figure("Room for files", bytes(writable_bytes)),
+      spaceFigures(space),
       figure("Full in", timeUntilFull({ seconds_until_full: times.length > 0 ? Math.min(...times) : null })),
     ),
     !health.is_healthy && element("ul.problems", health.problems.map(problem)),
   );
 }
 
-/** Returns a problem. The last colon in its sentence leads to the next step. */
+/** Returns the figures of `pando status`. A bucket has no size, and keeps its own copies. */
+function spaceFigures({ used_bytes, total_bytes, writable_bytes, copies }) {
+  if (copies === 0) return figure("Space", bytes(used_bytes), "used on the OSDs");
+  return [
+    figure(
+      "Space",
+      [`${bytes(used_bytes)} `, element("span.unit", `of ${bytes(total_bytes)} used`)],
+      "with all copies",
+    ),
+    figure("Copies", count(copies), "of each file"),
+    figure("Room for files", bytes(writable_bytes)),
+  ];
+}
+
+/** Returns a problem. The last colon leads to the next step. It may be part of a name, so no character changes. */
 function problem(text) {
-  const [, cause, step] = /^(.*): (.*)$/.exec(text) ?? [null, text];
-  return element("li", element("b", sentence(cause)), step && element("p.step", sentence(step)));
+  const [, cause, step] = /^(.*: )(.*)$/.exec(text) ?? [null, text];
+  return element("li", element("b", sentence(cause)), step && element("p.step", step));
 }
 
 function tasks({ tasks, health }) {

@@ -4,7 +4,8 @@ import { CloneList } from "./clones.js";
 import { element, render } from "./dom.js";
 import { byteRate, bytes, count, latency, percent, roughTime, timeUntilFull } from "./format.js";
 import { mirrors } from "./mirrors.js";
-import { quotasAndTrashes, UsageMap } from "./usage.js";
+import { quotasAndTrashes } from "./quotas.js";
+import { UsageMap } from "./usage.js";
 import { badge, bar, card, empty, figure, legend, table } from "./widgets.js";
 
 const TONES = { up: "good", draining: "warning", full: "bad", hanging: "bad", down: "bad" };
@@ -43,7 +44,7 @@ export class StoragePage {
     return this.usage.load(activity);
   }
 
-  update({ activity }, listing) {
+  update({ activity }, usage) {
     const osds = activity.osds.toSorted((one, other) => (one.state === "up") - (other.state === "up"));
     const space = [
       figure("Stored", bytes(activity.used_bytes), `with all copies${savings(activity)}`),
@@ -51,10 +52,10 @@ export class StoragePage {
       activity.pools.map((pool) => figure(`Pool ${pool.name}`, outlook(pool), `at the present rate${room(pool)}`)),
     ];
     render(this.space, space);
-    this.usage.update(activity, listing);
+    this.usage.update(activity, usage);
     render(
       this.rest,
-      quotasAndTrashes(activity.directories),
+      quotasAndTrashes(activity),
       mirrors(activity),
       this.clones.card(),
       card("OSDs", osds.length > 0 ? table(OSD_COLUMNS, osds) : empty("No OSD has registered: start a `pando-osd`.")),

@@ -5,7 +5,7 @@ import { Details } from "./details.js";
 import { element, render } from "./dom.js";
 import { clock, count, permille, plural } from "./format.js";
 import { Lanes } from "./lanes.js";
-import { card, empty, sentence, table } from "./widgets.js";
+import { card, empty, sentence, table, withCommands } from "./widgets.js";
 
 const MAX_SUBTREES = 16384;
 const MAX_NAMED_MOVES = 3;
@@ -27,6 +27,10 @@ export class SubtreesPage {
       const tile = target.closest("[data-subtree]");
       if (tile) this.details.select(Number(tile.dataset.subtree));
     };
+  }
+
+  escape() {
+    this.details.close();
   }
 
   load() {
@@ -53,7 +57,7 @@ export class SubtreesPage {
         wanted && `${count(shown.length)} of `,
         `${plural(subtrees.length, "subtree")} on ${plural(ranks.length, "rank")}. `,
       ),
-      ranks.length > 1 ? "A larger tile has more load. Select one to see why it is there." : sentence(SINGLE_RANK),
+      ranks.length > 1 ? "A larger tile has more load. Select one to see why it is there." : withCommands(SINGLE_RANK),
     );
   }
 
@@ -77,8 +81,8 @@ export class SubtreesPage {
     ];
   }
 
-  changes({ moves, deals, merges }) {
-    const path = (id) => this.activity.subtrees.find((subtree) => subtree.id === id)?.path ?? `subtree.${id}`;
+  changes({ moves, deals, merges, paths }) {
+    const path = (id) => paths[id] ?? `subtree.${id}`;
     const parts = moves.slice(0, MAX_NAMED_MOVES).map(({ subtree, to }) => `${path(subtree)} → mds.${to}`);
     if (moves.length > MAX_NAMED_MOVES) parts.push(plural(moves.length - MAX_NAMED_MOVES, "more move"));
     for (const { subtree, shares, pieces } of deals) {

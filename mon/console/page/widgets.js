@@ -10,14 +10,27 @@ export function badge(tone, text) {
   return element(`span.badge.${tone}`, text);
 }
 
+/** Returns a note in the page's own words. See `withCommands`. */
 export function empty(text) {
+  return element("p.empty", withCommands(text));
+}
+
+/** Returns a note with a text that may contain names. */
+export function failure(text) {
   return element("p.empty", sentence(text));
 }
 
-/** Returns a sentence of the mons. Its commands stand in backticks. */
+/** Returns a text of the mons as the beginning of a sentence. */
 export function sentence(text) {
-  const capitalized = text.replace(/^[a-z]+(?= )/, (word) => word[0].toUpperCase() + word.slice(1));
-  return capitalized.split(/`(pando[^`]*)`/).map((part, index) => (index % 2 ? element("code", part) : part));
+  return text.replace(/^[a-z]+(?= )/, (word) => word[0].toUpperCase() + word.slice(1));
+}
+
+/**
+ * Styles the commands in a text, which stand in backticks. The text must not contain a path or another name that a user
+ * has chosen, because a name with backticks would look like a recommended command. Most texts of the mons may have one.
+ */
+export function withCommands(text) {
+  return text.split(/`(pando[^`]*)`/).map((part, index) => (index % 2 ? element("code", part) : part));
 }
 
 /** Returns a bar of parts, each with a class for its colour, and with its share of the whole. */

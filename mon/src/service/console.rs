@@ -57,7 +57,7 @@ pub(super) fn routes() -> Router<Arc<Mon>> {
     add_files!(router, "text/javascript", ["main.js", "api.js", "dom.js", "format.js", "widgets.js", "chart.js"]);
     add_files!(router, "text/javascript", ["overview.js", "storage.js", "clients.js", "members.js"]);
     add_files!(router, "text/javascript", ["usage.js", "clones.js", "mirrors.js", "treemap.js", "client_list.js"]);
-    add_files!(router, "text/javascript", ["subtrees.js", "lanes.js", "details.js"]);
+    add_files!(router, "text/javascript", ["subtrees.js", "lanes.js", "details.js", "quotas.js", "usage_place.js"]);
     router
 }
 
