@@ -11,7 +11,7 @@ export function mirrors({ mirrors, at_millis }) {
     state_millis ? `${roughTime(Math.max(0, at_millis - state_millis) / 1000)} old` : "of unknown age";
   const columns = [
     ["Directory", "wide", (mirror) => element("b", mirror.path)],
-    ["Mirror", "number", (mirror) => mirror.id],
+    ["Mirror", "wide", (mirror) => mirror.id],
     ["Role", "number", (mirror) => mirror.role],
     ["Last complete state", "number", (mirror) => (mirror.has_state ? age(mirror) : "none yet")],
     ["Round", "number", (mirror) => (mirror.is_in_round ? "unfinished" : "–")],
