@@ -2,10 +2,10 @@
 
 import { get } from "./api.js";
 import { element, render } from "./dom.js";
-import { count, plural, roughTime } from "./format.js";
-import { badge, card, empty, figure, table } from "./widgets.js";
+import { bytes, count, percent, plural, roughTime } from "./format.js";
+import { badge, bar, card, empty, figure, table } from "./widgets.js";
 
-const TONES = { leader: "good", up: "good", absent: "bad", down: "bad" };
+const TONES = { leader: "good", up: "good", degraded: "warning", draining: "warning", absent: "bad", down: "bad" };
 const DATE = new Intl.DateTimeFormat("en-GB", { dateStyle: "medium" });
 /** So many daemons of one host are named. Those that are down come first. */
 const MAX_NAMED = 24;
@@ -18,23 +18,17 @@ export class MembersPage {
     return get("members");
   }
 
-  update({ activity }, { daemons, users, feature_level, is_secured }) {
+  update({ activity }, { daemons, hosts, users, feature_level, is_secured }) {
     const ends = ["Credential expires", "number", ({ credential }) => end(credential, activity.at_millis / 1000)];
     const withEnds = (columns) => (is_secured ? [...columns, ends] : columns);
     const mons = daemons.filter(({ name }) => name.startsWith("mon."));
-    const hosts = groups(daemons, "host");
-    const versions = groups(daemons, "version");
+    const byName = new Map(daemons.map((daemon) => [daemon.name, daemon]));
+    const hostRows = hosts.map((host) => withDaemons(host, byName));
+    const hostsUp = hosts.filter(({ state }) => state !== "down").length;
     const figures = [
       figure("Mons up", `${mons.filter(isUp).length} of ${mons.length}`, `${Math.floor(mons.length / 2) + 1} needed`),
-      figure("Hosts", count(hosts.length), plural(daemons.length, "daemon")),
-      figure(
-        "Version",
-        versions
-          .map(({ value }) => value)
-          .filter(Boolean)
-          .join(", ") || "–",
-        `feature level ${feature_level}`,
-      ),
+      figure("Hosts up", `${hostsUp} of ${hosts.length}`, plural(daemons.length, "daemon")),
+      figure("Version", versions(daemons), `feature level ${feature_level}`),
       figure(
         "Credentials",
         is_secured ? "required" : "none",
@@ -45,7 +39,7 @@ export class MembersPage {
       this.root,
       element("section.card.figures", { "aria-label": "Members" }, figures),
       card("Mons", table(withEnds(MON_COLUMNS), mons)),
-      card("Hosts", table(withEnds(HOST_COLUMNS), hosts)),
+      card("Hosts", table(withEnds(HOST_COLUMNS), hostRows)),
       card(
         "Users",
         users.length > 0 ? table(withEnds(USER_COLUMNS), users) : empty("There are none. See `pando secure --help`."),
@@ -59,21 +53,20 @@ export class MembersPage {
 
 const MON_COLUMNS = [
   ["Mon", "wide", (mon) => [element("b", mon.name), badge(TONES[mon.state], mon.state)]],
+  ["Host", "wide", (mon) => mon.host],
   ["Address", "wide", (mon) => mon.address],
   ["Version", "", (mon) => mon.version ?? "–"],
 ];
 
 const HOST_COLUMNS = [
-  ["Host", "wide", (host) => element("b", host.value)],
-  ["Daemons", "wide", names],
   [
-    "Version",
-    "",
-    (host) =>
-      groups(host.daemons, "version")
-        .map(({ value }) => value ?? "–")
-        .join(", "),
+    "Host",
+    "wide",
+    (host) => [element("b", host.name), badge(TONES[host.state] ?? "", host.state), element("small", host.address)],
   ],
+  ["Daemons", "wide", names],
+  ["Data", "limit", space],
+  ["Version", "", (host) => versions(host.daemons)],
 ];
 
 const USER_COLUMNS = [
@@ -86,16 +79,22 @@ function isUp({ state }) {
   return TONES[state] === "good";
 }
 
-/** Returns the daemons by their value under a key. Each group has the credential that ends first. */
-function groups(daemons, key) {
-  const values = [...new Set(daemons.map((daemon) => daemon[key]))];
-  return values
-    .toSorted((one, other) => `${one}`.localeCompare(other, "en", { numeric: true }))
-    .map((value) => {
-      const members = daemons.filter((daemon) => daemon[key] === value);
-      const credentials = members.map(({ credential }) => credential).filter(Boolean);
-      return { value, daemons: members, credential: credentials.sort((one, other) => one.expires - other.expires)[0] };
-    });
+/** Replaces the names of a host's daemons by the daemons, and adds the credential that expires first. */
+function withDaemons(host, byName) {
+  const daemons = host.daemons.map((name) => byName.get(name)).filter(Boolean);
+  const credentials = daemons.map(({ credential }) => credential).filter(Boolean);
+  return { ...host, daemons, credential: credentials.sort((one, other) => one.expires - other.expires)[0] };
+}
+
+function versions(daemons) {
+  const known = new Set(daemons.map(({ version }) => version).filter(Boolean));
+  return [...known].sort((one, other) => one.localeCompare(other, "en", { numeric: true })).join(", ") || "–";
+}
+
+function space({ held_bytes, total_bytes }) {
+  if (!total_bytes) return "–";
+  const share = held_bytes / total_bytes;
+  return [bar(["green", share]), element("small", `${bytes(held_bytes)} of ${bytes(total_bytes)}, ${percent(share)}`)];
 }
 
 function names({ daemons }) {
