@@ -7,6 +7,7 @@ import { createServer } from "node:http";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { DESKTOP, launch, PAGES, Tab } from "./support/browser.js";
+import { checkLayout } from "./support/layout.js";
 import { eventually, OUTPUT, Sandbox } from "./support/processes.js";
 
 const HOSTILE = String.raw`$'<img src=x onerror=alert(1)>"\'\n\e[2J\xff'`;
@@ -61,6 +62,7 @@ test("each page shows the load", async () => {
   await tab.go("Storage");
   await tab.shows("OSDs", /osd.3 ?up host-2 \d+ % of .* ms .* ms/);
   await tab.shows("Cache of mds.1", /inodes [\d.]+ KiB .* bodies [\d.]+ [KM]iB .* more memory would not help/);
+  await checkLayout(tab, "Storage-busy");
   await tab.go("Clients");
   await tab.shows("Clients", /demo client in \/builds\/linux 127.0.0.1 – [1-9]\d* % [1-9]/);
 });
@@ -109,8 +111,8 @@ test("the clients can be sorted, filtered and grouped", async () => {
   await tab.shows("Clients", /Leases 3 clients 127.0.0.1 – \d+ %/);
   await tab.screenshot("Clients-grouped");
   await tab.go("Members");
-  await tab.shows("Mons", /mon.1 ?leader 127.0.0.1:\d+ \d/);
-  await tab.shows("Hosts", /127.0.0.1 mon.1 mds.0 mds.1 mds.2 .* host-2 osd.3/);
+  await tab.shows("Mons", /mon.1 ?leader \S+ 127.0.0.1:\d+ \d/);
+  await tab.shows("Hosts", /^(?=.* mon.1 .*mds.0 mds.1 mds.2 ).* host-2 ?up 127.0.0.1 osd.3 [\d.]+ MiB of [\d.]+ .iB/);
 });
 
 test("the page shows the slowest request of `pando slow`, with its longest wait", async () => {

@@ -5,6 +5,7 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { launch, PAGES, Tab } from "./support/browser.js";
+import { checkLayout } from "./support/layout.js";
 import { eventually, OUTPUT, ROOT, Sandbox } from "./support/processes.js";
 import { finds, MONITORING, query, shipped, startPrometheus } from "./support/prometheus.js";
 
@@ -71,7 +72,7 @@ test("only an administrator descends into the usage, and each visitor sees the u
   await tab.shows("Usage", /Only an administrator/);
   await tab.go("Members");
   await tab.shows("Users", /ci ?client \/ ?read and write 1 \d+ \w+ 20\d\d in \d+ days .*screen ?viewer no files 0/);
-  await tab.screenshot("Members-secured");
+  await checkLayout(tab, "Members-secured");
   await tab.close();
 });
 
@@ -140,6 +141,21 @@ test("a viewer changes nothing, sees no names of files, and loses its ticket wit
   assert.match(await curl(`${bearer(url)} ${URL}api/history?slow_requests=999`), /^(?!.*private-name).*total_micros/);
   await box.run("pando user revoke screen");
   await tab.shows(null, /Not signed in .* was revoked/);
+  await tab.close();
+});
+
+test("a page whose ticket expires hides its figures, until it gets another ticket", async () => {
+  const tab = await Tab.open(browser, URL);
+  // A ticket expires with its credential.
+  await box.run("pando user add guest --viewer --dir data/credentials --valid-for 8s");
+  const url = await consoleOf("guest");
+  await tab.page.goto(url);
+  await tab.shows("Verdict", /Ranks up 2 of 2/);
+  await tab.shows(null, /Not signed in The ticket has expired, or is not valid: run pando console, and open/);
+  assert.doesNotMatch(await tab.text(), /Ranks up|guest/);
+  assert.equal(await status(`${bearer(url)} ${URL}api/activity`), 401);
+  await tab.page.goto(await consoleOf("prometheus"));
+  await tab.shows(null, /Ranks up 2 of 2.* prometheus Sign out/);
   await tab.close();
 });
 
