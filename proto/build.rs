@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
+#[path = "build/comments.rs"]
+mod comments;
 #[path = "build/stubs.rs"]
 mod stubs;
 
@@ -24,7 +26,7 @@ const OTHER_JSON_MESSAGES: [&str; 12] = [
     ".pando.mon.v1.RankFigure",
 ];
 
-const PROTOS: [&str; 20] = [
+const PROTOS: [&str; 21] = [
     "google/rpc/error_details.proto",
     "pando/mon/v1/access.proto",
     ACTIVITY,
@@ -33,6 +35,7 @@ const PROTOS: [&str; 20] = [
     "pando/mon/v1/storage.proto",
     "pando/mon/v1/snapshots.proto",
     "pando/mon/v1/cluster.proto",
+    "pando/mon/v1/directories.proto",
     "pando/mds/v1/namespace.proto",
     "pando/mds/v1/session.proto",
     "pando/mds/v1/lease.proto",
@@ -51,7 +54,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(PROTOS, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
-    std::fs::write(out.join("pando.bin"), descriptors.encode_to_vec())?;
+    let mut reflected = descriptors.clone();
+    comments::remove_rule_numbers(&mut reflected);
+    std::fs::write(out.join("pando.bin"), reflected.encode_to_vec())?;
     let mut builder = tonic_prost_build::configure();
     for file in &descriptors.file {
         for name in file.message_type.iter().map(|message| format!(".{}.{}", file.package(), message.name())) {
@@ -98,6 +103,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".pando.mds.v1.HoldingsRecord.keepers")
         .btree_map(".pando.mds.v1.IndexHead.copy_costs")
         .btree_map(".pando.mds.v1.SummarizeTreeResponse.copy_costs")
+        .btree_map(".pando.mon.v1.Decision.paths")
         .btree_map(".pando.mon.v1.RankLoad.snapshots")
         .extern_path(".google.rpc", "::tonic_types::pb")
         .skip_debug([".pando.mon.v1.TokenKey"])

@@ -8,6 +8,7 @@ mod expiry;
 pub(crate) mod files;
 pub(crate) mod find;
 mod fsck;
+mod host;
 mod job;
 pub(crate) mod mirror;
 pub(crate) mod mount;
@@ -40,10 +41,11 @@ pub use files::{
 };
 pub use find::{Comparison, FileType, FindArgs, with_long_flags};
 pub use fsck::FsckArgs;
+pub use host::{CreateTokenArgs, HostCommand, InitArgs, JoinArgs, LeaveArgs, MachineArgs, TokenCommand};
 pub use job::{CloseArgs, OpenArgs, RunArgs, WorkspaceCommand};
 pub use mirror::{MirrorArgs, MirrorCommand};
 pub use mount::{MountArgs, UmountArgs, UpdateMountArgs, WarmArgs, as_mount_options};
-pub use pool::{PoolCommand, PoolName};
+pub use pool::{PoolCommand, PoolName, ReplicasArgs};
 pub use quota::{Limits as QuotaLimits, QuotaCommand};
 pub use scrub::ScrubCommand;
 pub use security::{AuthorityArgs, RightArgs, SecureCommand, UserCommand};
@@ -61,10 +63,11 @@ pub use up::{Engine, UpArgs};
 #[command(name = "pando", version)]
 pub struct Args {
     /// Comma-separated addresses of the mons (monitors); for `up`, how many to start [default: $PANDO_MONS, else
-    /// 127.0.0.1:7100].
+    /// the cluster that this machine has joined, else 127.0.0.1:7100].
     #[arg(long, global = true, value_name = "HOST[:PORT],…")]
     pub mons: Option<String>,
-    /// Credential file for a secured cluster [default: $PANDO_CREDENTIAL].
+    /// Credential file for a secured cluster [default: $PANDO_CREDENTIAL, else the one that this machine has got by
+    /// joining].
     #[arg(long, global = true, value_name = "FILE")]
     pub credential: Option<PathBuf>,
     /// Print JSON, one object per line. Fields are stable across versions.
@@ -105,6 +108,26 @@ impl Args {
 pub enum Command {
     /// Run a whole cluster in this process until interrupted.
     Up(Box<UpArgs>),
+    /// Create a secured cluster with this machine as its first host.
+    ///
+    /// Writes the credentials and the configuration, starts the units, and prints a line for the next host. If the command
+    /// is interrupted, repeat it.
+    Init(InitArgs),
+    /// Add this machine to a cluster, as a host or as a client.
+    ///
+    /// The first three hosts get a mon. If the command is interrupted, repeat it. On a host that has joined before, a new
+    /// token renews the credentials, and adds a mon if the cluster has fewer than three.
+    Join(JoinArgs),
+    /// Undo `init` or `join` on this machine. Its data stay on the disks.
+    Leave(LeaveArgs),
+    /// Create, list and cancel the tokens with which machines join.
+    ///
+    /// These commands run on the host that has the cluster's authority.
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// List, drain and remove hosts.
+    #[command(subcommand)]
+    Host(HostCommand),
     /// Run one daemon of a multi-machine cluster.
     ///
     /// Of the global options, daemons accept only --mons and --credential. $RUST_LOG controls their logging.
@@ -243,7 +266,7 @@ pub enum Command {
     /// Manage OSDs (storage servers).
     #[command(subcommand)]
     Osd(OsdCommand),
-    /// Grow a pool or migrate it to another store.
+    /// Change the number of copies, grow a pool, or migrate it to another store.
     #[command(subcommand)]
     Pool(PoolCommand),
     /// List and recover placement groups.

@@ -14,6 +14,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("Snapshots, backups and quotas", "snapshot diff clone trash backup mirror quota expiry"),
     ("Mounts and gateways", "update-mount warm bench s3 csi"),
     ("Monitoring and repair", "top slow console cache fsck scrub"),
+    ("Hosts", "init join token host leave"),
     ("Security", "secure user session"),
     ("Cluster administration", "daemon mon osd rank pool pg subtree balancer inline setting config"),
     ("Shell integration", "completion man"),
@@ -78,6 +79,14 @@ pando fsck
 pando fsck --repair
 pando fsck --repair --yes
 pando scrub start --wait
+pando init --disk /srv/a
+pando join TOKEN --disk /srv/a
+pando join TOKEN --client /srv/pando
+pando token create --uses 2
+pando token create --client ci --path /builds --rw
+pando host ls
+pando host drain node2
+pando leave
 pando secure init
 pando user add ci --path /ci --rw
 pando session ls
@@ -86,6 +95,7 @@ pando mon add 4 10.0.0.4:7100
 pando osd ok-to-stop --host node2
 pando osd drain osd.3
 pando rank drain mds.1
+pando pool replicas 3
 pando pool grow
 pando pg ls --pool metadata
 pando subtree explain /projects/web

@@ -19,6 +19,7 @@ pub fn is_administrative(command: &Command) -> bool {
         | Command::Config(_)
         | Command::Csi(_)
         | Command::Fsck(_)
+        | Command::Host(_)
         | Command::Mirror(_)
         | Command::Mon(_)
         | Command::Osd(_)
@@ -29,6 +30,7 @@ pub fn is_administrative(command: &Command) -> bool {
         | Command::Session(_)
         | Command::Setting(_)
         | Command::Subtree(_)
+        | Command::Token(_)
         | Command::User(_) => true,
         _ => false,
     }

@@ -14,6 +14,7 @@
 mod args;
 mod attributes;
 mod failure;
+mod follow;
 mod help;
 mod identity;
 mod interrupts;
@@ -22,6 +23,7 @@ mod mount_paths;
 mod output;
 mod progress;
 mod session;
+mod setup;
 mod snapshot_paths;
 mod snapshot_usage;
 mod sparse;
@@ -37,7 +39,6 @@ pub mod for_tests {
     pub use crate::args::find::{Comparison, FileType, parse_days, parse_size, with_long_flags};
     pub use crate::args::mirror::{MirrorTarget, parse_target};
     pub use crate::args::mount::{MountArgs, NETDEV_WAIT};
-    pub use crate::args::quota::{parse_bytes, parse_files};
     pub use crate::args::subtree::{SubtreeName, parse_place, parse_subtree};
     pub use crate::args::up::{DEFAULT_DATA, UpArgs};
     pub use crate::args::{Args, Command, RunArgs};
@@ -49,6 +50,11 @@ pub mod for_tests {
     pub use crate::output::{bytes_text, mode_text, put_name, text_of, time_text};
     pub use crate::progress::{Progress, counts_text};
     pub use crate::session::{CONNECT_LIMIT, Session};
+    pub use crate::setup::admission::{Decision, decide};
+    pub use crate::setup::files::with_line;
+    pub use crate::setup::ledger::{ClientGrant, Join, JoinedHost, OpenToken};
+    pub use crate::setup::protocol::{Holder, HostRequest, JoinRequest, Welcome};
+    pub use crate::setup::token::Token;
     pub use crate::snapshot_paths::all_named;
     pub use crate::sparse::{has_holes, next_data, write_data};
     pub use crate::tree_copy::{Listing, MAX_PARALLEL, Report, TreeCopy, copy_all};
@@ -171,6 +177,11 @@ async fn dispatch(session: &Session, command: Command) -> Result<()> {
         | Command::Man { .. } => {
             unreachable!("handled by main")
         }
+        Command::Init(args) => apart(verbs::init::run(session, args)).await,
+        Command::Join(args) => apart(verbs::join::run(session, args)).await,
+        Command::Leave(args) => apart(verbs::leave::run(session, args)).await,
+        Command::Token(command) => apart(verbs::token::run(session, command)).await,
+        Command::Host(command) => apart(verbs::host::run(session, command)).await.map_err(Failure::by_state),
         Command::Mount(args) => apart(verbs::mount::run(session, args)).await,
         Command::Umount(args) => verbs::umount::run(&args),
         Command::UpdateMount(args) => apart(verbs::mount::update::run(session, args)).await,
@@ -244,6 +255,7 @@ fn log_to_stderr(command: &Command, verbose: bool) {
         }
         (Command::Mirror(_), false) => "error,pando_mirror=warn",
         (Command::S3(_), false) => "warn",
+        (Command::Token(_), false) => "error,pando::audit=info",
         (Command::Csi(_), false) => "warn,pando_csi=info",
         _ => "error",
     };

@@ -15,8 +15,21 @@ use crate::failure::{Failure, Result};
 use crate::output::text_of;
 
 /// Commands all of whose paths are local.
-const LOCAL_COMMANDS: [&str; 11] =
-    ["up", "daemon", "mount", "umount", "update-mount", "csi", "warm", "bench", "secure", "man", "config"];
+const LOCAL_COMMANDS: [&str; 13] = [
+    "up",
+    "init",
+    "join",
+    "daemon",
+    "mount",
+    "umount",
+    "update-mount",
+    "csi",
+    "warm",
+    "bench",
+    "secure",
+    "man",
+    "config",
+];
 /// The last words of the commands that change nothing in the cluster.
 const READING_COMMANDS: [&str; 10] = ["status", "ls", "list", "cat", "get", "stat", "du", "find", "diff", "explain"];
 /// The commands that delete or replace a tree, now or later. So does `clone --keep` for an existing clone.

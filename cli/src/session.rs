@@ -14,6 +14,7 @@ use pando_rpc::{Net, Shutdown, tls};
 use crate::args::Args;
 use crate::failure::{Failure, Result};
 use crate::identity::{acting_user, is_administrative};
+use crate::setup::machine::Machine;
 
 /// Timeout for the first answer of a mon, without `--timeout`. It is short, because a user waits.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(5);
@@ -44,8 +45,8 @@ impl Session {
     /// Returns an error if an address of a mon is invalid.
     pub fn new(args: &Args) -> Result<Self> {
         let mons = address::choose_mons(args.mons.as_slice(), None).map_err(Failure::Usage)?;
-        let mons = mons.unwrap_or_else(|| vec![address::LOCAL_MON.to_owned()]);
         let credential = path::choose_credential(args.credential.as_deref()).map_err(Failure::Usage)?;
+        let (mons, credential) = with_defaults(mons, credential)?;
         let is_administrative = args.command.as_ref().is_some_and(is_administrative);
         let default_user = if is_administrative { Caller::default() } else { process_user() };
         Ok(Self {
@@ -209,10 +210,26 @@ impl Session {
         if self.json { crate::output::object(object) } else { crate::output::line(text) }
     }
 
+    pub(crate) fn mon_addresses(&self) -> Vec<String> {
+        self.mons.clone()
+    }
+
     /// Returns the addresses of the mons as the user has given them.
     pub fn mons(&self) -> String {
         self.mons.join(",")
     }
+}
+
+/// Fills in the mons and the credential of the cluster that this machine has joined. No other cluster gets that credential.
+fn with_defaults(mons: Option<Vec<String>>, credential: Option<PathBuf>) -> Result<(Vec<String>, Option<PathBuf>)> {
+    let machine = Machine::current();
+    let joined = if mons.is_some() && credential.is_some() { None } else { machine.membership()? };
+    let Some(joined) = joined else {
+        return Ok((mons.unwrap_or_else(|| vec![address::LOCAL_MON.to_owned()]), credential));
+    };
+    let mons = mons.unwrap_or_else(|| joined.mons.clone());
+    let is_joined_cluster = mons.iter().all(|mon| joined.mons.contains(mon));
+    Ok((mons, credential.or_else(|| is_joined_cluster.then(|| machine.credential_for_commands(&joined)))))
 }
 
 /// Ends the session. Errors are ignored, because the changes of the command are already durable.

@@ -50,6 +50,8 @@ struct DecisionEntry {
     last_at: i64,
     epoch: Epoch,
     decision: Decision,
+    /// The paths of the subtrees that the decision names. They may be merged or renamed later.
+    paths: BTreeMap<u64, String>,
     times: u32,
     /// The move ids of the moves that this decision has started.
     started_moves: BTreeMap<SubtreeId, u64>,
@@ -217,7 +219,7 @@ impl Balancer {
         for one in wanted.into_iter().rev() {
             self.queue.push_front(one);
         }
-        self.record(wall, map.epoch, decision);
+        self.record(wall, map, decision);
     }
 
     /// Plans moves, deals and merges.
@@ -237,7 +239,7 @@ impl Balancer {
         if policy.mode == Mode::Auto {
             self.add_hints(&decision, map);
         }
-        self.record(wall, map.epoch, decision);
+        self.record(wall, map, decision);
     }
 
     fn add_hints(&mut self, decision: &Decision, map: &ClusterMap) {
@@ -282,7 +284,7 @@ impl Balancer {
     }
 
     /// Remembers a decision.
-    fn record(&mut self, at: i64, epoch: Epoch, decision: Decision) {
+    fn record(&mut self, at: i64, map: &ClusterMap, decision: Decision) {
         let has_changes = !(decision.moves.is_empty() && decision.deals.is_empty() && decision.merges.is_empty());
         if has_changes {
             let (moves, deals) = (decision.moves.len(), decision.deals.len());
@@ -298,10 +300,13 @@ impl Balancer {
         if self.decisions.len() >= MAX_DECISIONS {
             self.decisions.pop_front();
         }
+        let moved = decision.moves.iter().map(|one| one.subtree).chain(decision.merges.iter().copied());
+        let named = moved.chain(decision.deals.iter().map(|deal| SubtreeId(deal.subtree)));
         self.decisions.push_back(DecisionEntry {
             at,
             last_at: at,
-            epoch,
+            epoch: map.epoch,
+            paths: named.map(|id| (id.0, crate::observer::subtree_text(map, id))).collect(),
             decision,
             times: 1,
             started_moves: BTreeMap::new(),
@@ -385,6 +390,7 @@ impl Balancer {
             let mut decision = one.decision.to_proto(one.at, one.epoch, one.times);
             decision.last_at = one.last_at;
             decision.splits.clone_from(&one.splits);
+            decision.paths.clone_from(&one.paths);
             for planned in &mut decision.moves {
                 planned.move_id = one.started_moves.get(&SubtreeId(planned.subtree)).copied().unwrap_or_default();
             }

@@ -84,7 +84,7 @@ struct Creation {
     /// With --bootstrap: wait for this many OSDs before assigning placement groups [default: --replicas].
     #[arg(long)]
     expected_osds: Option<u32>,
-    /// With --bootstrap: number of replicas on the OSDs' disks, 1 to 3. It cannot be changed later [default: 3].
+    /// With --bootstrap: number of replicas on the OSDs' disks, 1 to 3 [default: 3].
     #[arg(long)]
     replicas: Option<u32>,
     /// With --bootstrap: initial number of placement groups in the metadata pool.

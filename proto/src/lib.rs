@@ -19,6 +19,7 @@ pub mod error;
 mod expiry;
 pub mod generation;
 mod holds;
+mod host;
 pub mod ids;
 pub mod methods;
 mod name;

@@ -18,12 +18,15 @@ pub struct Rule {
 
 const CLUSTER: &str = "pando.mon.v1.ClusterService";
 const ADMIN: &str = "pando.mon.v1.AdminService";
+const DIRECTORIES: &str = "pando.mon.v1.DirectoryService";
 const OBJECTS: &str = "pando.osd.v1.ObjectService";
 const NAMESPACE: &str = "pando.mds.v1.NamespaceService";
 const SUBTREE: &str = "pando.mds.v1.SubtreeService";
 
 const ALL: &[Role] = &[Mon, Osd, Mds, Admin, Viewer, Client];
 const USERS_OF_FILES: &[Role] = &[Admin, Client];
+/// A mon opens a session for each call of `DirectoryService`.
+const OWNERS_OF_SESSIONS: &[Role] = &[Mon, Admin, Client];
 
 /// Lets these roles call these methods.
 const fn allow(service: &'static str, roles: &'static [Role], methods: &'static [&'static str]) -> Rule {
@@ -37,8 +40,8 @@ const fn allow_and_log(service: &'static str, roles: &'static [Role], methods: &
 
 const RULES: &[Rule] = &[
     allow(CLUSTER, ALL, &["GetMap", "WatchMap"]),
-    allow(CLUSTER, &[Mds, Admin, Client], &["RegisterClient", "EndSession"]),
-    allow(CLUSTER, USERS_OF_FILES, &["ReportUnreachable"]),
+    allow(CLUSTER, &[Mon, Mds, Admin, Client], &["RegisterClient", "EndSession"]),
+    allow(CLUSTER, OWNERS_OF_SESSIONS, &["ReportUnreachable"]),
     allow(CLUSTER, &[Osd, Mds], &["Heartbeat", "ReleaseLease"]),
     allow(CLUSTER, &[Osd], &["RegisterOsd", "ConfirmMember", "ConfirmUpload", "DemoteMember", "ReportHangingDisk"]),
     allow(
@@ -74,14 +77,19 @@ const RULES: &[Rule] = &[
         &[Mon, Admin, Viewer],
         &["ListDecisions", "ExplainSubtree", "ListLoads", "ListSessions", "GetActivity", "GetHistory"],
     ),
-    allow(
-        ADMIN,
-        &[Admin, Viewer],
-        &["ListPgs", "ListRanks", "ListSubtrees", "ListSettings", "GetSetting", "GetAccessList", "OpenConsole"],
-    ),
+    allow(ADMIN, &[Mon, Admin, Viewer], &["ListRanks", "ListSubtrees"]),
+    allow(ADMIN, &[Admin, Viewer], &["ListPgs", "ListSettings", "GetSetting", "GetAccessList", "OpenConsole"]),
     // A viewer sees no names of directories within subtrees.
     allow(ADMIN, &[Admin], &["ListUsage", "ListNewestClones"]),
-    allow_and_log(ADMIN, &[Mds, Admin], &["MoveSubtree", "SetStores"]),
+    allow(DIRECTORIES, &[Admin], &["Explain", "ListQuotas", "ListSnapshots"]),
+    allow_and_log(
+        DIRECTORIES,
+        &[Admin],
+        &["Split", "Move", "Pin", "Unpin", "SetQuota", "CreateSnapshot", "RemoveSnapshot", "SetSchedule", "SetExpiry"],
+    ),
+    allow_and_log(ADMIN, &[Mon, Admin], &["PinSubtree", "SetQuota"]),
+    allow_and_log(ADMIN, &[Mon, Mds, Admin], &["MoveSubtree"]),
+    allow_and_log(ADMIN, &[Mds, Admin], &["SetStores"]),
     allow_and_log(
         ADMIN,
         &[Admin],
@@ -90,14 +98,13 @@ const RULES: &[Rule] = &[
             "RemoveOsd",
             "RemoveRank",
             "OverridePlacementGroup",
-            "PinSubtree",
             "SpreadSubtree",
-            "SetQuota",
             "SetTrash",
             "LockSnapshots",
             "DrainRank",
             "DrainOsd",
             "SetOsds",
+            "SetReplicas",
             "StartScrub",
             "ReportCheck",
             "GrowDataPool",
@@ -114,7 +121,7 @@ const RULES: &[Rule] = &[
     allow(OBJECTS, &[Admin], &["ListCopies"]),
     allow(OBJECTS, &[Mds], &["Thin"]),
     allow("pando.osd.v1.ReplicationService", &[Osd], &["Replicate"]),
-    allow("pando.mds.v1.SessionService", USERS_OF_FILES, &["Stream"]),
+    allow("pando.mds.v1.SessionService", OWNERS_OF_SESSIONS, &["Stream"]),
     allow("pando.mds.v1.LeaseService", USERS_OF_FILES, &["Stream", "RenewStreams"]),
     // A rank removes the clones that have ended (R128).
     allow(NAMESPACE, &[Mds, Admin, Client], &["Stat", "Batch"]),
@@ -166,10 +173,10 @@ const RULES: &[Rule] = &[
     // A mon asks on behalf of an administrator.
     allow(NAMESPACE, &[Mon, Admin, Client], &["GetUsage", "ListClones"]),
     allow("pando.mds.v1.CacheService", &[Admin, Viewer], &["GetCacheStatus"]),
-    allow_and_log(SUBTREE, &[Mds, Admin], &["Split", "Merge"]),
+    allow_and_log(SUBTREE, &[Mon, Mds, Admin], &["Split", "Merge"]),
     allow_and_log(SUBTREE, &[Admin], &["Repair"]),
     allow(SUBTREE, &[Mds], &["Import", "Prepare", "Synchronize"]),
-    allow(SUBTREE, &[Mds, Admin], &["AwaitMap"]),
+    allow(SUBTREE, &[Mon, Mds, Admin], &["AwaitMap"]),
     allow("grpc.health.v1.Health", ALL, &["Check", "Watch"]),
     allow("grpc.reflection.v1.ServerReflection", ALL, &["ServerReflectionInfo"]),
     allow("grpc.reflection.v1alpha.ServerReflection", ALL, &["ServerReflectionInfo"]),

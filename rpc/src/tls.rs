@@ -10,6 +10,7 @@
 //! | `chain.rs` | the authorities in such a file that are trusted |
 //! | `https.rs` | the handshake of an HTTP port |
 //! | `authority.rs` | [`Authority`], which signs credentials |
+//! | `pinned.rs` | the handshake between the authority and a machine that joins |
 
 mod accepted;
 #[cfg(feature = "server")]
@@ -19,6 +20,8 @@ mod credential;
 mod credential_file;
 #[cfg(feature = "server")]
 mod https;
+#[cfg(feature = "server")]
+mod pinned;
 mod trusted;
 
 use std::io;
@@ -40,13 +43,15 @@ use tokio_rustls::TlsConnector;
 
 use self::accepted::Acceptor;
 #[cfg(feature = "server")]
-pub use self::authority::{Authority, DEFAULT_LIFETIME, Issued};
+pub use self::authority::{Authority, DEFAULT_LIFETIME, Issued, PrivateKey};
 use self::credential::Credential;
 pub use self::credential::{DAEMON_DNS_NAME, date, expiry_warning};
 use self::credential_file::CredentialFile;
 pub use self::credential_file::{identity_in, read_secret};
 #[cfg(feature = "server")]
 pub(crate) use self::https::HttpsAcceptor;
+#[cfg(feature = "server")]
+pub use self::pinned::{Fingerprint, connect_to_authority};
 use self::trusted::{Trusted, wait_until};
 use crate::net::{BoxIo, Listener, Net, TcpNet};
 use crate::rate_limited_log::RateLimitedLog;

@@ -4,8 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use pando_cluster_map::expiry::MAX_AGE;
-use pando_grammar::duration::{self, DAY, SECOND};
-use pando_grammar::size;
+use pando_grammar::limit;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum ExpiryCommand {
@@ -56,35 +55,9 @@ pub struct Consent {
 pub struct ExpiryLimits {
     /// Delete files this long after their arrival or last change, such as `12h` or `7d`, or `none`. This replaces the
     /// directory's S3 lifecycle rules. Default unit: days.
-    #[arg(long, value_name = "TIME", value_parser = parse_age)]
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| limit::parse_expiry_age(text, MAX_AGE))]
     pub age: Option<u64>,
     /// Delete the oldest files when the files that the rule may delete exceed this, such as `400G`, or `none`.
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    #[arg(long, value_name = "SIZE", value_parser = limit::parse_expiry_size)]
     pub size: Option<u64>,
-}
-
-fn is_none(text: &str) -> bool {
-    text.trim().eq_ignore_ascii_case("none")
-}
-
-/// Returns seconds.
-fn parse_age(text: &str) -> Result<u64, String> {
-    if is_none(text) {
-        return Ok(0);
-    }
-    Ok(duration::within(DAY, SECOND..=MAX_AGE)(text)?.as_secs_f64().ceil() as u64)
-}
-
-fn parse_size(text: &str) -> Result<u64, String> {
-    if is_none(text) {
-        return Ok(0);
-    }
-    // Somebody who means gigabytes would lose the whole cache.
-    if text.trim().ends_with(|last: char| last.is_ascii_digit()) {
-        return Err("the size needs a unit: write it like `400G`, or `none` to remove the limit".to_owned());
-    }
-    match size::parse(text)? {
-        0 => Err("0 is not a valid size: write `none` to remove the limit".to_owned()),
-        bytes => Ok(bytes),
-    }
 }

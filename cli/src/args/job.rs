@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use pando_grammar::duration::{self, SECOND};
+use pando_grammar::duration::{self, HOUR, SECOND};
+use pando_grammar::limit::MAX_TIME;
 use pando_job::TreeArgs;
-
-use super::snapshot::{HOUR, MAX_TIME};
 
 #[derive(Args, Clone, Debug)]
 pub struct RunArgs {

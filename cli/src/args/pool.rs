@@ -25,6 +25,24 @@ pub enum PoolCommand {
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..=i64::from(pando_cluster_map::MAX_PGS)))]
         pgs: Option<u32>,
     },
+    /// Change the number of copies of each file while the cluster runs, and wait until they exist.
+    Replicas(ReplicasArgs),
+}
+
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub struct ReplicasArgs {
+    /// The number of copies, 1 to 3. Each needs a host of its own.
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=3))]
+    pub count: u32,
+    /// Allow a lower number, which deletes copies.
+    #[arg(short, long)]
+    pub yes: bool,
+    /// Raise the number even if copies then share a host, or the estimate says that they do not fit.
+    #[arg(long)]
+    pub force: bool,
+    /// Return as soon as the copying has begun.
+    #[arg(long)]
+    pub no_wait: bool,
 }
 
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,8 +13,8 @@ use super::subtree::{SubtreeName, parse_subtree};
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct AuthorityArgs {
-    /// Directory that holds the certificate authority and receives new credentials [default: ./pando-credentials; for
-    /// `user add` also the directory of --credential].
+    /// Directory that holds the certificate authority and receives new credentials [default: ./pando-credentials, else
+    /// /etc/pando/authority; for `user add` also the directory of --credential].
     #[arg(long, value_name = "DIR", value_parser = path::parser())]
     pub dir: Option<PathBuf>,
     /// How long new credentials are valid. Default unit: days [default: 3650d].
@@ -70,6 +70,13 @@ pub struct RightArgs {
     /// Undo --root-squash and --as-user.
     #[arg(long)]
     pub no_squash: bool,
+}
+
+impl RightArgs {
+    /// True if the command line has any of these flags.
+    pub fn are_named(&self) -> bool {
+        !self.paths.is_empty() || self.rw || self.ro || self.root_squash || self.as_user.is_some() || self.no_squash
+    }
 }
 
 #[derive(Subcommand, Clone, Debug)]

@@ -5,11 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use pando_grammar::duration::{self, DAY, SECOND};
-
-/// The longest time in a schedule.
-pub(super) const MAX_TIME: Duration = Duration::from_secs(3650 * 24 * 3600);
-pub(super) const HOUR: Duration = Duration::from_secs(3600);
+use pando_grammar::duration::{self, HOUR, SECOND};
+use pando_grammar::limit::{self, MAX_TIME};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum SnapshotCommand {
@@ -67,10 +64,10 @@ pub enum SnapshotCommand {
         /// The directory.
         dir: PathBuf,
         /// Time between snapshots, such as `15min` or `1d`. Default unit: hours.
-        #[arg(long, value_name = "TIME", required_unless_present = "off", value_parser = duration::within(HOUR, SECOND..=MAX_TIME))]
+        #[arg(long, value_name = "TIME", required_unless_present = "off", value_parser = limit::parse_every)]
         every: Option<Duration>,
         /// How long to keep each snapshot. Default unit: days.
-        #[arg(long, value_name = "TIME", required_unless_present = "off", value_parser = duration::within(DAY, SECOND..=MAX_TIME))]
+        #[arg(long, value_name = "TIME", required_unless_present = "off", value_parser = limit::parse_keep)]
         keep: Option<Duration>,
         /// Remove the schedule. Its snapshots stay until they expire.
         #[arg(long, conflicts_with_all = ["every", "keep"])]

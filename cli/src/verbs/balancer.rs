@@ -3,7 +3,7 @@
 //! `move_id`, which is 0 if no move has begun), `deals` (with `subtree`, `epoch`, `from`, the wanted `shares` with `rank`
 //! and `permille`, and the dealt `pieces` with `subtree`, `path`, `rank` and `permille`), `splits` (the same pieces, with
 //! the divided `subtree` and `dir`, an inode number), `merges`
-//! (subtrees), `ranks` (with `rank`, `busy_permille`, `ops_per_s`, `subtrees`), `gain` (null, or with `rank`,
+//! (subtrees), `paths` (of these subtrees, by their numbers), `ranks` (with `rank`, `busy_permille`, `ops_per_s`, `subtrees`), `gain` (null, or with `rank`,
 //! `busy_before_permille`, `busy_predicted_permille`, `busy_realized_permille`, `ops_per_s_before`,
 //! `ops_per_s_realized`).
 //!
@@ -55,6 +55,7 @@ pub fn fields(decision: &mon::Decision) -> Value {
         "deals": decision.deals,
         "splits": decision.splits,
         "merges": decision.merges,
+        "paths": decision.paths,
         "ranks": decision.ranks,
         "gain": decision.gain,
     })
@@ -74,11 +75,13 @@ pub fn lines(decision: &mon::Decision) -> Vec<String> {
         lines.push(format!("    {rank}: {busy} busy, {ops:.0} operations/s, {subtrees} {noun}"));
     }
     for planned in &decision.moves {
-        let (subtree, from, to) = (SubtreeId(planned.subtree), Rank(planned.from), Rank(planned.to));
+        let (subtree, from, to) = (path_of(decision, planned.subtree), Rank(planned.from), Rank(planned.to));
         lines.push(format!("    move {subtree} from {from} to {to}: {}", planned.reason));
     }
-    lines.extend(decision.deals.iter().flat_map(deal_lines));
-    lines.extend(decision.merges.iter().map(|merged| format!("    merge {} into its parent", SubtreeId(*merged))));
+    lines.extend(decision.deals.iter().flat_map(|deal| deal_lines(decision, deal)));
+    lines.extend(
+        decision.merges.iter().map(|merged| format!("    merge {} into its parent", path_of(decision, *merged))),
+    );
     if let Some(gain) = decision.gain {
         let [before, predicted] = [gain.busy_before_permille, gain.busy_predicted_permille].map(output::share_text);
         let realized = gain.busy_realized_permille.map_or_else(|| "not measured".to_owned(), output::share_text);
@@ -94,10 +97,15 @@ pub fn lines(decision: &mon::Decision) -> Vec<String> {
     lines
 }
 
+/// Returns the path of a subtree, or its number if the mon has sent none.
+fn path_of(decision: &mon::Decision, subtree: u64) -> String {
+    decision.paths.get(&subtree).cloned().unwrap_or_else(|| SubtreeId(subtree).to_string())
+}
+
 /// Returns a heading, and a line for each rank with its share and its directories.
-fn deal_lines(deal: &mon::Deal) -> Vec<String> {
+fn deal_lines(decision: &mon::Decision, deal: &mon::Deal) -> Vec<String> {
     let state = if deal.pieces.is_empty() { " (not done)" } else { "" };
-    let heading = format!("    deal {} of {}{state}", SubtreeId(deal.subtree), Rank(deal.from));
+    let heading = format!("    deal {} of {}{state}", path_of(decision, deal.subtree), Rank(deal.from));
     let line = |share: &mon::Share| {
         let pieces = deal.pieces.iter().filter(|piece| piece.rank == share.rank);
         let wanted = format!("      {} was to get {}", Rank(share.rank), output::share_text(share.permille));

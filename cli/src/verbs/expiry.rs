@@ -16,7 +16,7 @@ use pando_client::internal::expiry::{self, Candidate, Cause, Kept, Preview};
 use pando_client::internal::uid_of;
 use pando_client::{Client, Errno};
 use pando_cluster_map::expiry::describe;
-use pando_proto::mds::{AgeRule, AgeRules, Expiry, GetExpiryResponse, SetExpiryRequest};
+use pando_proto::mds::{AgeRule, Expiry, GetExpiryResponse, SetExpiryRequest};
 use pando_proto::{Epoch, Error, Reason, shown};
 use serde_json::{Map, Value, json};
 
@@ -51,11 +51,7 @@ pub async fn run(session: &Session, client: &Client, command: ExpiryCommand) -> 
 }
 
 fn request_of(ExpiryLimits { age, size }: ExpiryLimits) -> SetExpiryRequest {
-    let rules_for = |file_seconds| match file_seconds {
-        0 => AgeRules::default(),
-        _ => AgeRules { list: vec![AgeRule { file_seconds, ..AgeRule::default() }] },
-    };
-    SetExpiryRequest { ages: age.map(rules_for), max_bytes: size, ..SetExpiryRequest::default() }
+    expiry::request_for(age, size)
 }
 
 async fn own_rule(client: &Client, dir: &Path) -> Result<(GetExpiryResponse, Expiry)> {

@@ -2,21 +2,21 @@
 //! while the OSDs copy to a bucket; finally `metadata_store`, `data_store` and `records` (copied to or from a
 //! database).
 
-use std::time::Duration;
+mod replicas;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use pando_cluster_map::Store;
 use pando_metadata_pool::migration::Migration;
+use pando_proto::mon::GetStatusResponse;
 use pando_proto::{Error, Reason};
 use serde_json::json;
 
 use crate::args::{PoolCommand, PoolName};
 use crate::failure::{Failure, Result};
+use crate::follow::{Stage, follow};
 use crate::interrupts::Interrupts;
 use crate::output;
 use crate::session::Session;
-
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Reads the URL of a store. clap does not do this, because its error would show a password.
 pub fn parse_store(url: &str) -> Result<Store> {
@@ -30,6 +30,7 @@ pub fn parse_store(url: &str) -> Result<Store> {
 pub async fn run(session: &Session, command: PoolCommand) -> Result<()> {
     match command {
         PoolCommand::Migrate { pool, url, same_database } => migrate(session, pool, &url, same_database).await,
+        PoolCommand::Replicas(args) => replicas::run(session, args).await.map_err(Failure::by_state),
         PoolCommand::Grow { pgs } => grow(session, pgs).await.map_err(Failure::by_state),
     }
 }
@@ -106,20 +107,18 @@ async fn change_store(
 
 /// Prints the progress of the OSDs, until all placement groups are in the bucket.
 async fn follow_uploads(session: &Session) -> Result<()> {
-    let (admin, mut printed) = (session.admin()?, String::new());
-    loop {
-        let status = admin.status().await?;
-        let line = match status.pgs_to_upload {
-            0 => return Ok(()),
-            left if session.json => json!({"pgs_to_upload": left, "warnings": status.warnings}).to_string(),
-            left => [vec![format!("{left} placement groups left; the copy continues after Ctrl-C")], status.warnings]
-                .concat()
-                .join("\n"),
-        };
-        if line != printed {
-            output::line(line.clone())?;
-            printed = line;
-        }
-        tokio::time::sleep(PROGRESS_INTERVAL).await;
+    let admin = session.admin()?;
+    if admin.status().await?.pgs_to_upload == 0 {
+        return Ok(());
     }
+    follow(session, async || {
+        let GetStatusResponse { pgs_to_upload: left, warnings, .. } = admin.status().await?;
+        let object = json!({"pgs_to_upload": left, "warnings": warnings});
+        let progress = match left {
+            0 => "all placement groups are in the bucket".to_owned(),
+            left => format!("{left} placement groups left; the copy continues after Ctrl-C"),
+        };
+        Ok(Stage { object, text: [vec![progress], warnings].concat().join("\n"), is_last: left == 0 })
+    })
+    .await
 }

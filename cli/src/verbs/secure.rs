@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::args::{AuthorityArgs, SecureCommand};
 use crate::failure::Result;
 use crate::output;
+use crate::setup::machine::Machine;
 
 const DEFAULT_DIR: &str = "pando-credentials";
 
@@ -33,7 +34,13 @@ pub fn run(command: SecureCommand, json: bool) -> Result<()> {
             output::line("Start each daemon with --credential and its own file.")?;
             output::line(format!("Keep {} away from the daemons: its holder can make any credential.", key.display()))
         }
-        SecureCommand::Issue { names, authority } => issue_all(&names, &authority, Authority::open, json),
+        SecureCommand::Issue { names, mut authority } => {
+            let machine = Machine::current();
+            if authority.dir.is_none() && !Authority::exists_in(authority.dir()) && machine.has_authority() {
+                authority.dir = Some(machine.authority_dir());
+            }
+            issue_all(&names, &authority, Authority::open, json)
+        }
         SecureCommand::Show { files } => {
             let read = |path: PathBuf| Ok(Issued { identity: tls::identity_in(&path)?, path });
             print(&files.into_iter().map(read).collect::<Result<Vec<_>>>()?, json)

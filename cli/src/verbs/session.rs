@@ -1,5 +1,6 @@
 //! `pando session ls`. JSON: `id`, `description`, `since_epoch` (of the map in which the session began), `of_rank`,
-//! `awaited_by` (ranks that wait until the session has reclaimed its open files), `identity` (null without a credential).
+//! `awaited_by` (ranks that wait until the session has reclaimed its open files), `identity` (null without a credential),
+//! `address`, `host` (null unless that is the address of a host of the cluster).
 //!
 //! `pando session evict`. JSON: `id`, `map_epoch`.
 
@@ -33,19 +34,27 @@ async fn ls(session: &Session) -> Result<()> {
                 "of_rank": one.of_rank,
                 "awaited_by": one.awaited_by,
                 "identity": Some(&one.identity).filter(|name| !name.is_empty()),
+                "address": one.address,
+                "host": Some(&one.host).filter(|name| !name.is_empty()),
             }))
         });
     }
-    output::table(&["SESSION", "SINCE", "AWAITED BY", "CLIENT"], &sessions.iter().map(row).collect::<Vec<_>>())
+    output::table(&["SESSION", "SINCE", "AWAITED BY", "HOST", "CLIENT"], &sessions.iter().map(row).collect::<Vec<_>>())
 }
 
 pub fn row(one: &SessionInfo) -> Vec<String> {
     let ranks: Vec<_> = one.awaited_by.iter().map(|rank| Rank(*rank).to_string()).collect();
     let identity = if one.identity.is_empty() || one.of_rank { String::new() } else { format!("{}: ", one.identity) };
+    let host = match (one.host.as_str(), one.address.as_str()) {
+        (_, "") => "-".to_owned(),
+        (name, address) if name.is_empty() || name == address => address.to_owned(),
+        (name, address) => format!("{name} ({address})"),
+    };
     vec![
         ClientId(one.client_id).to_string(),
         format!("map {}", one.since_epoch),
         if ranks.is_empty() { "-".to_owned() } else { ranks.join(",") },
+        output::shown(host.as_bytes()),
         output::shown((identity + &one.description).as_bytes()),
     ]
 }

@@ -31,7 +31,7 @@ pub async fn run(session: &Session) -> Result<()> {
     if let Some(own) = session.net()?.identity() {
         status.warnings.extend(pando_rpc::tls::expiry_warning(&own.name, own.due, own.expires));
     }
-    // All pools on the OSDs have the size with which the cluster was created.
+    // All pools on the OSDs have the same size.
     let map = session.mon()?.get_map(Epoch(0)).await?;
     let replicas = map.pools.get(&METADATA_POOL).map_or(0, |pool| pool.size);
     if session.json { json_line(&status, replicas) } else { text(session, &status, replicas) }

@@ -40,12 +40,28 @@ pub async fn run(session: &Session, command: UserCommand) -> Result<()> {
 
 async fn add(session: &Session, name: String, is_viewer: bool, rights: &RightArgs, args: &AuthorityArgs) -> Result<()> {
     let authority = if name == ANONYMOUS { None } else { find_authority(session, args)? };
+    let is_known = set_rights(session, &name, is_viewer, rights).await?;
+    let text = match authority {
+        // A repeated command keeps the credential that the user may have already.
+        Some(authority) if authority.path_of(&name).exists() => {
+            format!("{} exists already; `pando secure issue {name}` replaces it.", authority.path_of(&name).display())
+        }
+        Some(authority) => return secure::print(&[args.issue(&authority, &name)?], session.json),
+        None if name == ANONYMOUS => "Callers without a credential are admitted.".to_owned(),
+        None if is_known && !session.json => return Ok(()),
+        None => format!("Make its credential where the authority is: `pando secure issue {name}`."),
+    };
+    output::line(if session.json { json!({"name": name}).to_string() } else { text })
+}
+
+/// Adds a user or changes its rights, and prints them. Returns true if the user has existed before.
+pub async fn set_rights(session: &Session, name: &str, is_viewer: bool, rights: &RightArgs) -> Result<bool> {
     // A wrong name must not leave subtrees behind.
-    Role::in_name(&name).map_err(|cause| Error::new(Reason::InvalidRequest, cause))?;
-    let before = find(session, &name).await?;
+    Role::in_name(name).map_err(|cause| Error::new(Reason::InvalidRequest, cause))?;
+    let before = find(session, name).await?;
     let squash = squash_of(rights).map(|squash| squash.to_proto());
     let rights = rights_of(session, rights, before.as_ref()).await?;
-    let mut user = mon::User { name: name.clone(), is_viewer, rights, squash };
+    let mut user = mon::User { name: name.to_owned(), is_viewer, rights, squash };
     if before.is_none() {
         // The running mounts of a cluster that is about to be secured would lose their files.
         if name == ANONYMOUS && !is_viewer && user.rights.is_empty() {
@@ -56,17 +72,7 @@ async fn add(session: &Session, name: String, is_viewer: bool, rights: &RightArg
         user = user.for_new_user();
     }
     change(session, user).await?;
-    let text = match authority {
-        // A repeated command keeps the credential that the user may have already.
-        Some(authority) if authority.path_of(&name).exists() => {
-            format!("{} exists already; `pando secure issue {name}` replaces it.", authority.path_of(&name).display())
-        }
-        Some(authority) => return secure::print(&[args.issue(&authority, &name)?], session.json),
-        None if name == ANONYMOUS => "Callers without a credential are admitted.".to_owned(),
-        None if before.is_some() && !session.json => return Ok(()),
-        None => format!("Make its credential where the authority is: `pando secure issue {name}`."),
-    };
-    output::line(if session.json { json!({"name": name}).to_string() } else { text })
+    Ok(before.is_some())
 }
 
 /// Opens the authority in the named or the default directory, or else beside the credential in use, as `pando up` has it.

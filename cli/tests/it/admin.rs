@@ -86,7 +86,9 @@ fn a_session_is_shown_with_those_who_wait_for_it() {
         awaited_by: vec![0, 2],
         ..SessionInfo::default()
     };
-    assert_eq!(row(&one), ["client.7", "map 12", "mds.0,mds.2", "tool, pid 3"]);
+    assert_eq!(row(&one), ["client.7", "map 12", "mds.0,mds.2", "-", "tool, pid 3"]);
+    let of_host = SessionInfo { address: "10.0.0.2".into(), host: "b".into(), ..one.clone() };
+    assert_eq!(row(&of_host)[3], "b (10.0.0.2)");
     assert_eq!(row(&SessionInfo { awaited_by: vec![], ..one })[2], "-");
 }
 

@@ -4,9 +4,10 @@ use std::ffi::OsString;
 
 use clap::{CommandFactory as _, Parser as _};
 use pando::for_tests::{
-    Args, Command, Comparison, DEFAULT_DATA, FileType, MirrorTarget, SubtreeName, UpArgs, parse_bytes, parse_days,
-    parse_files, parse_mode, parse_place, parse_size, parse_subtree, parse_target, with_long_flags,
+    Args, Command, Comparison, DEFAULT_DATA, FileType, MirrorTarget, SubtreeName, UpArgs, parse_days, parse_mode,
+    parse_place, parse_size, parse_subtree, parse_target, with_long_flags,
 };
+use pando_grammar::limit::{parse_bytes, parse_files};
 
 #[test]
 fn the_definitions_are_consistent() {

@@ -6,6 +6,7 @@ mod backup;
 mod bench;
 mod failures;
 mod help;
+mod joins;
 mod local_files;
 mod mount_options;
 mod output;

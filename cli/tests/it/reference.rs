@@ -33,7 +33,7 @@ Flags, configuration files, settings and `loadgen` all accept these formats.
 | local path in a flag or file | `/srv/mon`, `~/mon` | `~` is your home directory. Write `./~/mon` for a directory with the name `~`. |
 
 `--config` takes a TOML file whose keys are the daemon's flags, with `_` for `-`. `--bootstrap`, `--recover`,
-`--accept-data-loss` and `--stop-with-stdin` are flags only. [deploy.md](deploy.md) has examples.
+`--accept-data-loss` and `--stop-with-stdin` are flags only. [by-hand.md](by-hand.md) has examples.
 
 ## Exit codes
 
@@ -52,6 +52,7 @@ Flags, configuration files, settings and `loadgen` all accept these formats.
 | `PANDO_MONS` | mon addresses for commands, OSDs and ranks, unless a flag or configuration file sets them |
 | `PANDO_CREDENTIAL` | the [credential](security.md) file for commands and daemons, unless a flag or configuration file sets it |
 | `PANDO_TRUSTED_NETWORK` | `true` means [`--trusted-network`](security.md#run-without-credentials), unless a configuration file sets it |
+| `PANDO_ROOT` | a directory that stands for `/` in the paths of [`pando init` and `join`](deploy.md#without-systemd) |
 | `RUST_LOG` | what to [log](troubleshoot.md#logs) |
 | `PG*`, `AWS_*` | access to [external stores](stores.md) |
 ";
@@ -137,7 +138,7 @@ fn json_section(sources: &Path) -> String {
 fn grpc_section() -> String {
     let mut text =
         "\n## gRPC\n\nEach daemon offers reflection and health checks. `grpcurl -plaintext HOST:PORT describe NAME` \
-                    shows the fields of a method,\nand [operate.md](operate.md#grpcurl) has examples.\n\n"
+                    shows the fields of a method,\nand [grpcurl.md](grpcurl.md) has examples.\n\n"
             .to_owned();
     text += "| service | methods |\n|---|---|\n";
     for file in FileDescriptorSet::decode(pando_proto::FILE_DESCRIPTOR_SET).unwrap().file {

@@ -11,7 +11,7 @@ use pando_cluster_map::ClusterMap;
 use pando_cluster_map::expiry::{obstacle, rule_over, spared_below};
 use pando_mds_core::expiry::{self, Found, Pass};
 pub use pando_mds_core::expiry::{Candidate, Cause, Kept};
-use pando_proto::mds::{Expiry, GetExpiryRequest, GetExpiryResponse, SetExpiryRequest};
+use pando_proto::mds::{AgeRule, AgeRules, Expiry, GetExpiryRequest, GetExpiryResponse, SetExpiryRequest};
 use pando_proto::{Epoch, Ino, SubtreeId};
 
 use crate::client::{call, request};
@@ -27,6 +27,15 @@ const MAY_LIST: u32 = 5;
 pub async fn read(client: &Client, dir: &Path) -> Result<GetExpiryResponse> {
     let path = &path::check(dir)?;
     call!(client, path, GetExpiry, request!(client, path, GetExpiryRequest {}))
+}
+
+/// Returns the change that sets one age in seconds for all files, and a size. `None` keeps a limit, and 0 removes it.
+pub fn request_for(age: Option<u64>, size: Option<u64>) -> SetExpiryRequest {
+    let rules_for = |file_seconds| match file_seconds {
+        0 => AgeRules::default(),
+        _ => AgeRules { list: vec![AgeRule { file_seconds, ..AgeRule::default() }] },
+    };
+    SetExpiryRequest { ages: age.map(rules_for), max_bytes: size, ..SetExpiryRequest::default() }
 }
 
 /// Changes the rule of a directory, and returns the new one. The call adds the caller and the target to the request.

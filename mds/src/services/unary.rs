@@ -3,6 +3,7 @@
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::dev::SendError;
 use lru::LruCache;
@@ -13,7 +14,7 @@ use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Outcome;
 use pando_proto::mds::{self, Operation, OperationResult, Target};
 use pando_proto::{Error, MAX_INLINE_BYTES, MAX_MESSAGE_BYTES, Reason, SubtreeId};
-use pando_rpc::AnswerMemory;
+use pando_rpc::{AnswerMemory, Retry};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
@@ -29,6 +30,8 @@ const MAX_BATCH: usize = 4096;
 const MAX_PLAIN_ANSWER_BYTES: usize = 32 << 10;
 /// Largest page of a listing, with its bodies.
 const MAX_PAGE_BYTES: usize = 2 << 20;
+/// The repetition of an operation that a subtree has put off, for example because the operation has split it.
+const REPETITION: Retry = Retry::every(Duration::from_millis(20)).for_time(Duration::from_secs(5));
 const MAX_OWNERS: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
 
 /// The subtrees in which the base inodes of recent calls were found. Any other subtree finds the owner too, but reads all
@@ -109,13 +112,29 @@ impl<'a> Calls<'a> {
         match handle.address.try_send(Call { operation, identity: self.identity.clone(), reply }) {
             Ok(()) => {}
             Err(SendError::Full(call)) => handle.address.send(call).await.map_err(|_| outcome_unknown())?,
-            Err(SendError::Closed(_)) => return Err(outcome_unknown()),
+            Err(SendError::Closed(_)) => {
+                let error = Error::new(Reason::Unavailable, "this rank no longer serves the subtree");
+                return Err(error.retry_after(Duration::ZERO));
+            }
         }
         Ok(result)
     }
 
+    /// Runs an operation, and repeats it as a client would. A rank names a delay only if the operation has had no effect.
+    async fn run(&self, operation: Operation) -> Result<OperationResult, Error> {
+        let attempt = || async {
+            match self.run_once(operation.clone()).await? {
+                OperationResult { result: Some(Outcome::Error(status)), .. } => Err(Error::from_rpc_status(status)),
+                result => Ok(result),
+            }
+        };
+        REPETITION
+            .run(|error: &Error| error.reason == Reason::Unavailable && error.retry_after.is_some(), attempt)
+            .await
+    }
+
     /// Runs an operation in one subtree after the other until it has a result. All of them must be on this rank.
-    async fn run(&self, mut operation: Operation) -> Result<OperationResult, Error> {
+    async fn run_once(&self, mut operation: Operation) -> Result<OperationResult, Error> {
         let mut running = self.begin(operation.clone()).await?;
         for _ in 0..MAX_CROSSINGS {
             let result = running.await.map_err(|_| outcome_unknown())?;
@@ -142,11 +161,7 @@ impl<'a> Calls<'a> {
     async fn call(&self, op: Op) -> Result<Outcome, Status> {
         self.memory.reserve(max_answer_bytes(Some(&op))).await;
         let result = self.run(Operation { op: Some(op) }).await?;
-        match result.result {
-            Some(Outcome::Error(status)) => Err(Error::from_rpc_status(status).to_tonic()),
-            Some(outcome) => Ok(outcome),
-            None => Err(mismatch().to_tonic()),
-        }
+        result.result.ok_or_else(|| mismatch().to_tonic())
     }
 
     /// Runs operations until their results would exceed the size of a message. The rest fails without an effect (R87).

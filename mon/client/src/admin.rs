@@ -213,6 +213,11 @@ impl AdminClient {
         Ok(Epoch(self.client.call(attempt!(set_osds, request)).await?.map_epoch))
     }
 
+    /// Changes the number of copies.
+    pub async fn set_replicas(&self, request: mon::SetReplicasRequest) -> Result<Epoch, Error> {
+        Ok(Epoch(self.client.call(attempt!(set_replicas, request)).await?.map_epoch))
+    }
+
     /// Makes the OSDs check all copies now.
     pub async fn start_scrub(&self) -> Result<Epoch, Error> {
         Ok(Epoch(self.client.call(attempt!(start_scrub, mon::StartScrubRequest {})).await?.map_epoch))

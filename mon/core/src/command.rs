@@ -48,8 +48,8 @@ pub use pando_proto::mon::{
     FenceSessionRequest as FenceSession, FinishTransactionsRequest as FinishTransactions, InheritedLimit,
     MergeSubtreeRequest as MergeSubtree, PinSubtreeRequest as PinSubtree, RaiseRoutesRequest as RaiseRoutes,
     RenewSubtreeRequest as RenewSubtree, SetInheritedLimitsRequest as SetInheritedLimits, SetOsdsRequest as SetOsds,
-    SetSettingRequest as SetSetting, SpreadSubtreeRequest as SpreadSubtree, TransactionId as TransactionName,
-    TransactionParticipant as Participant,
+    SetReplicasRequest as SetReplicas, SetSettingRequest as SetSetting, SpreadSubtreeRequest as SpreadSubtree,
+    TransactionId as TransactionName, TransactionParticipant as Participant,
 };
 
 /// First byte of an encoded command or result.
@@ -261,13 +261,16 @@ pub enum Command {
     /// If its surplus ranks own subtrees, the command only takes those away, and has to be repeated.
     #[prost(message, tag = "65")]
     ReserveRanks(ReserveRanks),
+    /// Changes the number of copies of all pools on disks (R184).
+    #[prost(message, tag = "66")]
+    SetReplicas(SetReplicas),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Envelope {
     #[prost(
         oneof = "Command",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 65"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55, 56, 57, 58, 59, 60, 61, 62, 63, 64, 65, 66"
     )]
     command: Option<Command>,
 }
@@ -278,6 +281,7 @@ impl Command {
         match self {
             Self::BeginEra(_) => Some(Feature::History),
             Self::ReserveRanks(_) => Some(Feature::HostRanks),
+            Self::SetReplicas(_) => Some(Feature::Replicas),
             Self::DealSubtree(_) => Some(Feature::Deals),
             Self::NoteTime(_) => Some(Feature::NotedTimes),
             Self::StoreExpiry(_) => Some(Feature::Expiry),

@@ -398,6 +398,7 @@ impl Subtree {
             owner: self.owner.0,
             epoch: self.epoch.0,
             path_hint: self.path_hint.clone().into(),
+            path: String::new(),
             move_id: self.move_id,
             parent_dir: self.parent_dir.map_or(0, |dir| dir.0),
             name: self.name.clone().into(),

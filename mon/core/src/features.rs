@@ -102,6 +102,10 @@ pub enum Feature {
     HostRanks,
     /// A copy can store a page or a body as lost (R183).
     LostPages,
+    /// The number of copies can change (R184).
+    Replicas,
+    /// A mon may open a session, and change directories for an administrator (R186).
+    DirectoryTasks,
 }
 
 impl Feature {
@@ -152,6 +156,8 @@ impl Feature {
             | Self::Deals
             | Self::HostRanks
             | Self::LostPages
+            | Self::Replicas
+            | Self::DirectoryTasks
             | Self::LastingTrashes => 5,
         }
     }

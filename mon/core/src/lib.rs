@@ -20,6 +20,7 @@
 //! | `token_expiry` | the periods after which object tokens and tombstones expire |
 //! | `access`, `rights` | the owners of sessions, and the maps of clients; the rights of users to subtrees |
 //! | `holds` | the kinds of disks, and the pools that each takes |
+//! | `hosts` | the daemons, grouped by their machines |
 //! | `placement` | choice of the OSDs that store a placement group |
 //! | `reachability` | choice of the member that leaves a placement group because others cannot reach it |
 //! | `invariants` | conditions that hold after every command |
@@ -42,6 +43,7 @@ mod features;
 mod fixed;
 mod history;
 mod holds;
+pub mod hosts;
 pub mod invariants;
 mod location;
 mod losses;
@@ -78,8 +80,8 @@ pub use command::{
     DrainRank, EndSession, EndSessions, FenceSession, FinishTransactions, ForgetLongerLease, InheritedLimit,
     MergeSubtree, MonDirectory, NoteTime, OverridePg, Participant, PinSubtree, PoolSpec, RaiseFeatureLevel,
     RaiseRoutes, RankDown, RegisterClient, RegisterOsd, RegisterRank, RemoveDaemon, RenewSubtree, Reparent,
-    ReplaceMember, RequireCredentials, ReserveRanks, Revoke, SetInheritedLimits, SetMon, SetOsds, SetSetting,
-    SplitSubtree, SpreadSubtree, StartMove, StartScrub, TransactionName,
+    ReplaceMember, RequireCredentials, ReserveRanks, Revoke, SetInheritedLimits, SetMon, SetOsds, SetReplicas,
+    SetSetting, SplitSubtree, SpreadSubtree, StartMove, StartScrub, TransactionName,
 };
 pub use convert::MapError;
 pub use data_pools::{MAX_PGS, data_pg_count};

@@ -227,6 +227,16 @@ pub struct Pool {
     pub pg_count: u32,
 }
 
+impl Pool {
+    /// The largest number of replicas.
+    pub const MAX_SIZE: u32 = 3;
+
+    /// Returns the `min_size` for a number of replicas: no write is acknowledged on one disk if there should be more.
+    pub fn usual_min_size(size: u32) -> u32 {
+        size.min(2)
+    }
+}
+
 /// A placement group with its current configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pg {

@@ -12,6 +12,7 @@ mod hosts;
 mod kinds;
 mod moves;
 mod primaries;
+mod surplus;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ pub use self::kinds::{Arrivals, Misplacement, arrivals, misplacement};
 pub(crate) use self::moves::{empty_osds, rebalance};
 pub use self::moves::{optional_moves_to, remaining_moves};
 pub use self::primaries::plan_primaries;
+pub(crate) use self::surplus::drop_surplus_members;
 use crate::features::Feature;
 use crate::map::{ClusterMap, Osd, Pg};
 

@@ -7,6 +7,7 @@ mod clones;
 mod directories;
 mod explain;
 mod health;
+mod hosts;
 mod jobs;
 mod kinds;
 mod mirrors;
@@ -87,7 +88,8 @@ fn setting(map: &ClusterMap, definition: &settings::Definition) -> mon::Setting 
 
 /// The protobuf message for a subtree, with its present path.
 fn shown(map: &ClusterMap, id: SubtreeId, subtree: &Subtree) -> mon::Subtree {
-    mon::Subtree { path_hint: map.path_of(id).into(), ..subtree.to_proto(id) }
+    let path = map.path_of(id);
+    mon::Subtree { path: pando_proto::shown(&path), path_hint: path.into(), ..subtree.to_proto(id) }
 }
 
 #[tonic::async_trait]
@@ -321,6 +323,11 @@ impl AdminService for Admin {
     async fn set_osds(&self, request: Request<mon::SetOsdsRequest>) -> Answer<mon::SetOsdsResponse> {
         let result = self.propose(Command::SetOsds(request.into_inner())).await?;
         Ok(Response::new(mon::SetOsdsResponse { map_epoch: result.epoch.0 }))
+    }
+
+    async fn set_replicas(&self, request: Request<mon::SetReplicasRequest>) -> Answer<mon::SetReplicasResponse> {
+        let result = self.propose(Command::SetReplicas(request.into_inner())).await?;
+        Ok(Response::new(mon::SetReplicasResponse { map_epoch: result.epoch.0 }))
     }
 
     async fn set_stores(&self, request: Request<mon::SetStoresRequest>) -> Answer<mon::SetStoresResponse> {

@@ -4,6 +4,7 @@ mod admin;
 mod callers;
 mod cluster;
 mod console;
+mod directories;
 mod metrics;
 mod raft;
 mod recorder;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use pando_mon_client::ClusterStamp;
 use pando_proto::mon::admin_service_server::AdminServiceServer;
 use pando_proto::mon::cluster_service_server::ClusterServiceServer;
+use pando_proto::mon::directory_service_server::DirectoryServiceServer;
 use pando_proto::mon::raft_service_server::RaftServiceServer;
 use pando_proto::{Error, MAX_MESSAGE_BYTES, Reason};
 use tonic::Request;
@@ -40,6 +42,7 @@ pub(crate) fn http_routes(mon: Arc<Mon>) -> axum::Router {
 pub(crate) async fn routes(mon: &Arc<Mon>) -> Routes {
     let cluster = ClusterServiceServer::new(cluster::Cluster(Arc::clone(mon)));
     let admin = AdminServiceServer::new(admin::Admin(Arc::clone(mon)));
+    let directories = DirectoryServiceServer::new(directories::Directories::new(Arc::clone(mon)));
     let raft = RaftServiceServer::new(raft::Group(Arc::clone(mon)));
     // A process of another cluster may use an old address that belongs to this mon now. Its ids mean other things here,
     // so the mon refuses its calls (R47).
@@ -56,6 +59,7 @@ pub(crate) async fn routes(mon: &Arc<Mon>) -> Routes {
     pando_rpc::standard_routes("pando.mon.v1")
         .await
         .add_service(InterceptedService::new(cluster, check.clone()))
-        .add_service(InterceptedService::new(admin, check))
+        .add_service(InterceptedService::new(admin, check.clone()))
+        .add_service(InterceptedService::new(directories, check))
         .add_service(raft.max_decoding_message_size(MAX_MESSAGE_BYTES))
 }

@@ -11,6 +11,7 @@ pub mod address;
 pub mod config_file;
 pub mod duration;
 pub mod http;
+pub mod limit;
 pub mod network;
 #[cfg(feature = "programs")]
 pub mod path;

@@ -4,18 +4,22 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use pando_proto::access::{ANONYMOUS, Identity, Role, host_in_identity};
 use pando_proto::{Error, Reason};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData as _,
+    KeyUsagePurpose, PublicKeyData, SignatureAlgorithm,
 };
+use rustls::sign::CertifiedKey;
 use tempfile::{NamedTempFile, PersistError};
 
 use super::credential::{COMMON_NAME_OF_HOSTS, DAEMON_DNS_NAME, Parts, common_name, date, identity_of};
 use super::credential_file::read_secret;
+use super::pinned::{self, Fingerprint};
+use crate::net::BoxIo;
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// The time for which a credential is valid, unless the administrator chooses another one.
@@ -35,6 +39,48 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// The certificate of the authority, in PEM format.
     certificate: String,
+    /// The same key and certificate, for handshakes.
+    certified: Arc<CertifiedKey>,
+}
+
+/// The key of a credential, made on the machine that keeps it.
+pub struct PrivateKey(KeyPair);
+
+impl PrivateKey {
+    /// Makes a key.
+    ///
+    /// Errors: the operating system has no random bytes.
+    pub fn generate() -> Result<Self, Error> {
+        new_key().map(Self)
+    }
+
+    /// Reads a key that [`pem`](Self::pem) has written.
+    pub fn from_pem(text: &str) -> Option<Self> {
+        KeyPair::from_pem(text).ok().map(Self)
+    }
+
+    /// Returns the key as the beginning of a credential file.
+    pub fn pem(&self) -> String {
+        self.0.serialize_pem()
+    }
+
+    /// Returns the public key, for [`Authority::certify`].
+    pub fn public(&self) -> &[u8] {
+        self.0.der_bytes()
+    }
+}
+
+/// A public P-256 key, as an uncompressed point (SEC 1, section 2.3.3).
+struct PublicKey<'k>(&'k [u8]);
+
+impl PublicKeyData for PublicKey<'_> {
+    fn der_bytes(&self) -> &[u8] {
+        self.0
+    }
+
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        &rcgen::PKCS_ECDSA_P256_SHA256
+    }
 }
 
 /// A new credential.
@@ -120,7 +166,7 @@ impl Authority {
         }
         let path = dir.join(CERTIFICATE_FILE);
         fs::write(&path, &certificate).map_err(|error| cannot_write(&path, &error))?;
-        Ok(Self { dir: dir.to_owned(), issuer: Issuer::new(params, key), certificate })
+        Self::open(dir)
     }
 
     /// Opens an authority that [`create`](Self::create) has made.
@@ -137,11 +183,24 @@ impl Authority {
         let unusable = |cause: String| invalid(format!("the authority {} {cause}", path.display()));
         let changed = || unusable("is not as `pando secure init` has written it: restore the file".to_owned());
         let pem = read_secret(&path).map_err(unusable)?;
-        let name = Parts::parse(&pem).and_then(|parts| common_name(&parts.key.cert[0])).map_err(|_| changed())?;
+        let certified = Parts::parse(&pem).map_err(|_| changed())?.key;
+        let name = common_name(&certified.cert[0]).map_err(|_| changed())?;
         let text = String::from_utf8_lossy(&pem);
         let (key, certificate) = text.split_at(text.find(CERTIFICATE_BEGIN).ok_or_else(changed)?);
         let issuer = Issuer::new(authority_params(&name)?, KeyPair::from_pem(key).map_err(|_| changed())?);
-        Ok(Self { dir: dir.to_owned(), issuer, certificate: certificate.to_owned() })
+        Ok(Self { dir: dir.to_owned(), issuer, certificate: certificate.to_owned(), certified })
+    }
+
+    /// Returns the digest by which a machine without a credential recognizes this authority.
+    pub fn fingerprint(&self) -> Fingerprint {
+        pinned::fingerprint_of(&self.certified.cert[0])
+    }
+
+    /// Makes the handshake with a caller of [`connect_to_authority`](super::connect_to_authority).
+    ///
+    /// Errors: those of the connection.
+    pub async fn accept(&self, io: BoxIo) -> io::Result<BoxIo> {
+        pinned::accept(Arc::clone(&self.certified), io).await
     }
 
     /// Returns the path of the credential with a name.
@@ -163,6 +222,18 @@ impl Authority {
     ///
     /// Errors: the name is invalid, or the directory cannot be written.
     pub fn issue(&self, name: &str, lifetime: Duration) -> Result<Issued, Error> {
+        let key = PrivateKey::generate()?;
+        let (identity, certificates) = self.certify(name, key.public(), lifetime)?;
+        let path = self.path_of(name);
+        let text = key.pem() + &certificates;
+        write_secret(&self.dir, &text, |file| file.persist(&path)).map_err(|error| cannot_write(&path, &error))?;
+        Ok(Issued { path, identity })
+    }
+
+    /// Signs the public part of a [`PrivateKey`]. Returns the holder, and the text that follows the key in its credential.
+    ///
+    /// Errors: as [`issue`](Self::issue).
+    pub fn certify(&self, name: &str, public_key: &[u8], lifetime: Duration) -> Result<(Identity, String), Error> {
         let is_daemon = Self::check_name(name)?.is_some_and(Role::is_daemon);
         let mut params = params(name, if is_daemon { vec![DAEMON_DNS_NAME.to_owned()] } else { Vec::new() }, lifetime)?;
         if let Some(host) = host_in_identity(name) {
@@ -177,14 +248,10 @@ impl Authority {
         if is_daemon {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         }
-        let key = new_key()?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(cannot_sign)?;
+        let certificate = params.signed_by(&PublicKey(public_key), &self.issuer).map_err(cannot_sign)?;
         let identity = identity_of(certificate.der()).map_err(|cause| invalid(format!("the credential {cause}")))?;
         self.record(&identity)?;
-        let path = self.path_of(name);
-        let text = key.serialize_pem() + &certificate.pem() + &self.certificate;
-        write_secret(&self.dir, &text, |file| file.persist(&path)).map_err(|error| cannot_write(&path, &error))?;
-        Ok(Issued { path, identity })
+        Ok((identity, certificate.pem() + &self.certificate))
     }
 
     fn record(&self, identity: &Identity) -> Result<(), Error> {

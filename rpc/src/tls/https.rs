@@ -94,7 +94,7 @@ impl HttpsAcceptor {
     }
 }
 
-fn server_config(key: Arc<CertifiedKey>, credential: Option<&Credential>) -> io::Result<ServerConfig> {
+pub(super) fn server_config(key: Arc<CertifiedKey>, credential: Option<&Credential>) -> io::Result<ServerConfig> {
     let verifier = match credential {
         Some(credential) => {
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&credential.authorities), provider())

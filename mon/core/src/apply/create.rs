@@ -100,7 +100,7 @@ pub(super) fn add_pool(map: &mut ClusterMap, id: PoolId, pool: Pool) {
 fn pool(name: &str, spec: Option<PoolSpec>, expected_osds: u32) -> Result<Pool, CommandError> {
     let invalid = |message: String| Err(CommandError::Invalid(format!("pool {name}: {message}")));
     let Some(spec) = spec else { return invalid("not described".to_owned()) };
-    if !(1..=3).contains(&spec.size) {
+    if !(1..=Pool::MAX_SIZE).contains(&spec.size) {
         return invalid(format!("size is {}, has to be 1 to 3", spec.size));
     }
     if spec.size > expected_osds {
@@ -109,7 +109,7 @@ fn pool(name: &str, spec: Option<PoolSpec>, expected_osds: u32) -> Result<Pool, 
     if !(1..=MAX_PGS).contains(&spec.pg_count) {
         return invalid(format!("has {} PGs, can have 1 to {MAX_PGS}", spec.pg_count));
     }
-    let min_size = if spec.min_size == 0 { spec.size.min(2) } else { spec.min_size };
+    let min_size = if spec.min_size == 0 { Pool::usual_min_size(spec.size) } else { spec.min_size };
     if min_size > spec.size {
         return invalid(format!("min_size {min_size} is above size {}", spec.size));
     }

@@ -16,6 +16,7 @@ mod osd;
 mod pg;
 mod quota;
 mod rank;
+mod replicas;
 mod setting;
 mod snapshots;
 mod split;
@@ -79,6 +80,7 @@ impl ClusterMap {
             Command::ReplaceMon(command) => mon::replace(self, *command),
             Command::DrainOsd(command) => osd::drain(self, *command),
             Command::SetOsds(command) => holds::set(self, command),
+            Command::SetReplicas(command) => replicas::set(self, *command),
             Command::RemoveOsd(command) => osd::remove(self, *command),
             Command::RemoveRank(command) => rank::remove(self, *command),
             Command::SplitSubtree(command) => split::split(self, command),

@@ -129,6 +129,9 @@ pub(super) fn confirm_member(map: &mut ClusterMap, command: ConfirmMember) -> Ap
     if map.supports(Feature::EvenFilling) {
         placement::rebalance(map);
     }
+    if map.supports(Feature::Replicas) {
+        super::replicas::raise_min_sizes(map);
+    }
     Ok(CHANGED)
 }
 

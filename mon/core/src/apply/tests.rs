@@ -14,6 +14,7 @@ mod mons;
 mod pgs;
 mod random;
 mod rank_hosts;
+mod replicas;
 mod schedules;
 mod subtrees;
 mod transactions;

@@ -113,7 +113,7 @@ impl Plan<'_> {
                 }
             } else if self.is_target(parent.owner) {
                 let reason =
-                    format!("many renames cross its border; it moves so that it can be merged into {parent_id}");
+                    "many renames cross its border; it moves so that it can be merged into its parent".to_owned();
                 self.plan_move(*id, parent.owner, Cause::Load, reason);
             }
         }

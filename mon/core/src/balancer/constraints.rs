@@ -138,7 +138,7 @@ impl Plan<'_> {
             let most = |id: &&SubtreeId| self.placed.get(id).and_then(|rank| counts.get(rank)).copied();
             let best = dealt.iter().filter(surplus).max_by_key(|id| (most(id), std::cmp::Reverse(**id)));
             let Some(id) = best.copied() else { return };
-            self.plan_move(id, to, Cause::Spread, format!("child directory of {parent}, which is spread"));
+            self.plan_move(id, to, Cause::Spread, "its parent directory is spread".to_owned());
         }
     }
 }

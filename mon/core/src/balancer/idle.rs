@@ -80,7 +80,7 @@ impl<'a> Plan<'a> {
                     self.merges.push(*id);
                 }
             } else if !near && self.moves.is_empty() && self.is_cluster_idle() && self.is_target(parent.owner) {
-                let reason = format!("idle; moves to the owner of {parent_id}, so that it can be merged there");
+                let reason = "idle; moves to the owner of its parent, so that it can be merged there".to_owned();
                 self.plan_move(*id, parent.owner, Cause::Load, reason);
                 reasons.push("an idle subtree moves to the owner of its parent".to_owned());
             }

@@ -204,6 +204,7 @@ impl Decision {
             moves: self.moves.iter().map(planned).collect(),
             deals: self.deals.clone(),
             splits: Vec::new(),
+            paths: BTreeMap::new(),
             merges: self.merges.iter().map(|id| id.0).collect(),
             ranks: self.ranks.clone(),
             times,

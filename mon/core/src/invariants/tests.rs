@@ -21,6 +21,7 @@ pub fn check_step(before: &ClusterMap, after: &ClusterMap) -> Check {
     for (id, pg) in &before.pgs {
         check_pg_step(*id, pg, after)?;
     }
+    check_min_sizes(before, after)?;
     check_owner_step(before, after)?;
     check_lease_step(before, after)?;
     check_transactions(before, after)?;
@@ -36,6 +37,21 @@ pub fn check_step(before: &ClusterMap, after: &ClusterMap) -> Check {
     require(counters, "counters never fall", || "next ids".to_owned())?;
     let cursors = before.ino_cursors.iter().all(|(shard, next)| after.ino_cursors.get(shard) >= Some(next));
     require(cursors, "ino cursors never fall (R20)", || format!("{:?}", after.ino_cursors))
+}
+
+/// A higher `min_size` stops no writes, and fewer copies leave the primary of a complete placement group (R184).
+fn check_min_sizes(before: &ClusterMap, after: &ClusterMap) -> Check {
+    for (id, old) in &before.pgs {
+        let (Some(earlier), Some(pool)) = (before.pools.get(&id.pool), after.pools.get(&id.pool)) else { continue };
+        let Some(pg) = after.pgs.get(id) else { continue };
+        let detail = || format!("PG {id}: {earlier:?} {old:?} -> {pool:?} {pg:?}");
+        let has_copies = pg.members.len() >= after.pg_size(*id);
+        require(pool.min_size <= earlier.min_size || has_copies, "min_size rises after the copies (R184)", detail)?;
+        let was_whole = before.pg_state(*id) == crate::PgState::Healthy && pg.primary() == old.primary();
+        let is_safe = pool.size >= earlier.size || old.members.is_empty() || was_whole;
+        require(is_safe && pool.min_size <= pool.size, "only complete groups give up copies (R184)", detail)?;
+    }
+    Ok(())
 }
 
 /// When leases get shorter, the map remembers the longest one until `ForgetLongerLease` (R13).

@@ -8,6 +8,7 @@ use pando_cluster_map::{ClusterMap, FEATURE_LEVEL, PgState, Store};
 use pando_mon_client::Awaited;
 use pando_proto::{ClientId, OsdId, PgId, mon, shown};
 
+use super::hosts::LostHosts;
 use super::status::place;
 use crate::copy_progress::CopyProgress;
 use crate::input::Status;
@@ -17,6 +18,9 @@ use crate::progress::ReportedWait;
 const LONG_WAIT: Duration = Duration::from_secs(5);
 /// A shorter wait does not explain another one.
 const MIN_CAUSE_WAIT: Duration = Duration::from_secs(2);
+/// While a host is lost, a shorter wait for a running daemon is taken for a part of the failover. That may need the leases
+/// of the host's daemons and mounts to end.
+const MAX_FAILOVER_WAIT: Duration = Duration::from_secs(60);
 /// Largest number of sentences about waits.
 const MAX_WAIT_PROBLEMS: usize = 8;
 /// A data pool with this part of the suitable number of placement groups causes a note.
@@ -25,8 +29,8 @@ const COARSE_POOL_DIVISOR: u32 = 3;
 const MAX_NAMES: usize = 5;
 
 /// Draws the verdict from the reported waits and from the other problems, which are ordered by their weight.
-pub(super) fn judge(map: &ClusterMap, known: &Status, others: Vec<String>) -> mon::Health {
-    let problems = [wait_problems(map, known), others].concat();
+pub(super) fn judge(map: &ClusterMap, known: &Status, lost: &LostHosts, others: Vec<String>) -> mon::Health {
+    let problems = [lost.warnings(), wait_problems(map, known, lost), others].concat();
     // The sentences contain names that other processes have chosen.
     let problems: Vec<_> = problems.iter().map(|problem| shown(problem.as_bytes())).collect();
     let verdict = match &problems[..] {
@@ -46,13 +50,21 @@ pub(super) fn judge(map: &ClusterMap, known: &Status, others: Vec<String>) -> mo
 }
 
 /// Returns one sentence for each cause of long waits, with its oldest wait. The oldest wait of all is first.
-fn wait_problems(map: &ClusterMap, known: &Status) -> Vec<String> {
+fn wait_problems(map: &ClusterMap, known: &Status, lost: &LostHosts) -> Vec<String> {
+    // Everything waits in a cluster that has never stored anything, and another sentence says for what.
+    if !map.pgs.is_empty() && map.pgs.values().all(|pg| pg.members.is_empty()) && !map.stores.metadata_in_database {
+        return Vec::new();
+    }
     let mut long: Vec<&ReportedWait> = known.waits.iter().filter(|wait| wait.age >= LONG_WAIT).collect();
     long.sort_by_key(|wait| std::cmp::Reverse(wait.age));
     let mut causes = BTreeSet::new();
     let mut problems = Vec::new();
     for wait in long {
-        let cause = describe_cause(map, known, wait);
+        let is_for_daemon = matches!(root_cause(map, &known.waits, wait).awaited, Awaited::Subtree(_) | Awaited::Pg(_));
+        let cause = match lost.first() {
+            Some(host) if is_for_daemon && wait.age < MAX_FAILOVER_WAIT => format!("the failover from host {host}"),
+            _ => describe_cause(map, known, wait),
+        };
         if problems.len() < MAX_WAIT_PROBLEMS && causes.insert(cause.clone()) {
             let waiter = if wait.awaited == Awaited::Disk { "a request".to_owned() } else { place(map, wait.reporter) };
             problems.push(format!("{waiter} has waited {} s for {cause}", wait.age.as_secs()));

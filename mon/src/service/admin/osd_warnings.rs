@@ -10,6 +10,7 @@ use pando_rpc::rough_duration;
 
 use super::activity::RankLoads;
 use super::health::names;
+use super::hosts::{self, LostHosts};
 use super::kinds;
 use super::status::{is_full, pgs_in_state};
 use crate::input::Status;
@@ -39,9 +40,11 @@ pub(super) fn of_pgs(map: &ClusterMap, damage: &[Damage]) -> Vec<String> {
         if !waiting.is_empty() {
             return waiting;
         }
-        return vec![format!(
-            "no data can be stored yet: {up} of {expected} OSDs are up, placement groups get their members when all are"
-        )];
+        let cure = hosts::missing(map).map_or_else(
+            || ", placement groups get their members when all are".to_owned(),
+            |missing| format!("; {missing}"),
+        );
+        return vec![format!("no data can be stored yet: {up} of {expected} OSDs are up{cure}")];
     }
     let down: Vec<PgId> = pgs_in_state(map, PgState::Down).collect();
     if down.is_empty() {
@@ -76,9 +79,9 @@ pub(super) fn of_pgs(map: &ClusterMap, damage: &[Damage]) -> Vec<String> {
 }
 
 /// Names the OSDs that are down or full, or that restart again and again.
-pub(super) fn of_osds(map: &ClusterMap, known: &Status) -> Vec<String> {
+pub(super) fn of_osds(map: &ClusterMap, known: &Status, lost: &LostHosts) -> Vec<String> {
     let mut warnings = Vec::new();
-    for (id, osd) in &map.osds {
+    for (id, osd) in map.osds.iter().filter(|(id, _)| !lost.has(Daemon::Osd(**id))) {
         let Osd { address, host, .. } = osd;
         if let Some(time) = known.storage.restart_loops.get(id) {
             let cause = known.failures.get(&Daemon::Osd(*id)).map_or("its log has the cause", String::as_str);

@@ -7,13 +7,14 @@ use pando_mon_client::Daemon;
 use pando_proto::Rank;
 
 use super::health::names;
+use super::hosts::LostHosts;
 use crate::input::Status;
 
 /// Returns one warning for each process with ranks that are down.
-pub(super) fn warnings(map: &ClusterMap, known: &Status) -> Vec<String> {
+pub(super) fn warnings(map: &ClusterMap, known: &Status, lost: &LostHosts) -> Vec<String> {
     let mut warnings = Vec::new();
     let mut of_hosts: BTreeMap<&str, Vec<Rank>> = BTreeMap::new();
-    for (rank, info) in map.ranks.iter().filter(|(_, info)| !info.up) {
+    for (rank, info) in map.ranks.iter().filter(|(rank, info)| !info.up && !lost.has(Daemon::Rank(**rank))) {
         if info.host.is_empty() {
             let advice = advice(map, known, &[*rank], &rank.0.to_string());
             warnings.push(format!("{rank} (last at {}) is down: {advice}", info.address));
@@ -36,9 +37,17 @@ fn advice(map: &ClusterMap, known: &Status, ranks: &[Rank], name: &str) -> Strin
         "the mons reach it, but no client did: check the network and its --advertise address".to_owned()
     } else if map.subtrees.values().any(|subtree| ranks.contains(&subtree.owner)) {
         "start its pando-mds; its files wait".to_owned()
+    } else if has_lost_subtrees(map, ranks) {
+        "its subtrees were taken over: start its pando-mds".to_owned()
     } else {
-        format!("it owns nothing: start its pando-mds, or `pando rank rm {name}` if it was a mistake")
+        format!("no files wait for it: start its pando-mds, or run `pando rank rm {name}` if you have retired it")
     }
+}
+
+/// Returns true if other ranks have taken over subtrees from one of these, and no administrator is retiring that one.
+fn has_lost_subtrees(map: &ClusterMap, ranks: &[Rank]) -> bool {
+    let is_wanted = |rank: &Rank| ranks.contains(rank) && map.ranks.get(rank).is_some_and(|info| !info.draining);
+    map.subtrees.values().any(|subtree| subtree.taken_from.as_ref().is_some_and(is_wanted))
 }
 
 /// Returns a note if one process runs all ranks of a cluster with several hosts. They look like standbys for each
@@ -55,10 +64,25 @@ pub(super) fn standby_note(map: &ClusterMap) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use pando_cluster_map::{Osd, RankInfo};
-    use pando_proto::OsdId;
+    use pando_cluster_map::{Osd, RankInfo, Subtree};
+    use pando_proto::{OsdId, SubtreeId};
 
     use super::*;
+
+    #[test]
+    fn a_rank_whose_subtrees_were_taken_over_is_to_be_started_not_removed() {
+        let advice_for = |owner, taken_from: Option<u32>, draining| {
+            let mut map = ClusterMap::default();
+            map.ranks.insert(Rank(1), RankInfo { draining, ..RankInfo::default() });
+            let subtree = Subtree { owner: Rank(owner), taken_from: taken_from.map(Rank), ..Subtree::default() };
+            map.subtrees.insert(SubtreeId(1), subtree);
+            advice(&map, &Status::default(), &[Rank(1)], "1")
+        };
+        assert_eq!(advice_for(0, Some(1), false), "its subtrees were taken over: start its pando-mds");
+        assert_eq!(advice_for(1, None, false), "start its pando-mds; its files wait");
+        assert!(advice_for(0, Some(1), true).contains("`pando rank rm 1`"));
+        assert!(advice_for(0, Some(2), false).starts_with("no files wait for it: start"));
+    }
 
     #[test]
     fn r13_ranks_of_one_process_are_no_standbys_in_a_cluster_of_several_hosts() {

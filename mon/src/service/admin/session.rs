@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use pando_cluster_map::hosts::host_at;
 use pando_cluster_map::{ClusterMap, Session};
 use pando_proto::{ClientId, Error, Rank, Reason, mon};
 
@@ -12,11 +13,14 @@ pub(super) fn list(map: &ClusterMap, loads: &[mon::RankLoadOf]) -> Vec<mon::Sess
     for (rank, load) in told.filter(|(rank, _)| map.ranks.get(&Rank(*rank)).is_some_and(|info| info.up)) {
         load.awaited.iter().for_each(|client| awaited.entry(*client).or_default().push(rank));
     }
+    let hosts = map.hosts();
     let info = |(id, session): (&ClientId, &Session)| mon::SessionInfo {
         client_id: id.0,
         description: session.description.clone(),
         since_epoch: session.since.0,
         identity: session.identity.clone(),
+        address: session.address.clone(),
+        host: host_at(&hosts, &session.address).unwrap_or_default().to_owned(),
         of_rank: session.is_of_rank(),
         awaited_by: awaited.get(&id.0).cloned().unwrap_or_default(),
     };

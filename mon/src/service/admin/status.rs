@@ -9,6 +9,7 @@ use pando_cluster_map::{ClusterMap, Mon, Pg, PgState, placement};
 use pando_mon_client::Daemon;
 use pando_proto::{Error, OsdId, PgId, mon};
 
+use super::hosts::{self, LostHosts};
 use super::mirrors::{self, MirrorEnd};
 use super::schedules::{self, Schedules};
 use super::space::{self, Space};
@@ -76,13 +77,18 @@ fn status(
     let (advice, faults): (Vec<_>, Vec<_>) =
         database_reports.iter().chain(&bucket_reports).partition(|it| it.is_advice);
     let large_trashes = directories::of_large_trashes(map, &space, directories);
-    let health = health::judge(
-        map,
-        known,
-        [warnings(map, known, large_trashes), store_warnings(&faults), further_problems, jobs::problems(map, &jobs)]
-            .concat(),
-    );
+    let hosts = hosts::list(map, known);
+    let lost = LostHosts::among(&hosts, known);
+    let problems = [
+        warnings(map, known, &lost, large_trashes),
+        store_warnings(&faults),
+        further_problems,
+        jobs::problems(map, &jobs),
+    ];
+    let mut health = health::judge(map, known, &lost, problems.concat());
+    health.notes.extend(hosts::note_about_mons(map, &hosts));
     mon::GetStatusResponse {
+        hosts,
         expiries: directories::expiries(map),
         cluster_id: Bytes::copy_from_slice(&map.cluster_id),
         map_epoch: map.epoch.0,
@@ -142,7 +148,7 @@ fn store_warnings(reports: &[&mon::StoreReport]) -> Vec<String> {
     daemons.into_iter().map(|(problem, daemons)| format!("{}: {problem}", daemons.join(", "))).collect()
 }
 
-fn warnings(map: &ClusterMap, known: &Status, large_trashes: Option<String>) -> Vec<String> {
+fn warnings(map: &ClusterMap, known: &Status, lost: &LostHosts, large_trashes: Option<String>) -> Vec<String> {
     let mut warnings = Vec::new();
     if !map.exists() {
         warnings.push("these mons hold no cluster: make one with `pando-mon --bootstrap`".to_owned());
@@ -163,7 +169,7 @@ fn warnings(map: &ClusterMap, known: &Status, large_trashes: Option<String>) -> 
         ));
     }
     warnings.extend(large_trashes);
-    warnings.extend(osd_warnings::of_osds(map, known));
+    warnings.extend(osd_warnings::of_osds(map, known, lost));
     warnings.extend(osd_warnings::of_losses(map));
     if known.storage.scrub.damage_count > 0 {
         warnings.push(
@@ -173,16 +179,22 @@ fn warnings(map: &ClusterMap, known: &Status, large_trashes: Option<String>) -> 
     if map.stores.migration != 0 {
         warnings.push("changes wait while `pando pool migrate` copies the records".to_owned());
     }
-    warnings.extend(ranks::warnings(map, known));
+    warnings.extend(ranks::warnings(map, known, lost));
     if map.ranks.is_empty() {
         warnings.push("no metadata server has registered: start a pando-mds".to_owned());
     }
-    warnings.extend(map.mons.iter().filter_map(|(id, mon)| mon_warning(*id, mon, &known.mons)));
+    let other_mons = map.mons.iter().filter(|(id, _)| !lost.has_mon(**id));
+    warnings.extend(other_mons.filter_map(|(id, mon)| mon_warning(*id, mon, &known.mons)));
     let degraded = pgs_in_state(map, PgState::Degraded).count();
     if degraded > 0 {
-        let is_awaited = map.pgs.values().any(|pg| !pg.absent.is_empty() || !pg.joining.is_empty());
         let further = kinds::further_osds(map, pgs_in_state(map, PgState::Degraded));
-        let end = if is_awaited { "their OSDs are back".to_owned() } else { format!("{further} are started") };
+        let end = if map.pgs.values().any(|pg| !pg.absent.is_empty()) {
+            "their OSDs are back".to_owned()
+        } else if map.pgs.values().any(|pg| !pg.joining.is_empty()) {
+            "they have been copied".to_owned()
+        } else {
+            format!("{further} are started")
+        };
         warnings.push(format!("{degraded} placement groups have fewer copies than wanted until {end}"));
     }
     warnings.extend(osd_warnings::of_hosts(map));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use pando_cluster_map::ClusterMap;
 use pando_proto::access::{Role, reported_due};
-use pando_proto::mon::GetStatusResponse;
+use pando_proto::mon::{GetStatusResponse, HostState};
 use pando_proto::rights::Right;
 use serde::Serialize;
 
@@ -14,15 +14,25 @@ use crate::observer::{short_text, subtree_text};
 pub(super) struct Members {
     feature_level: u32,
     is_secured: bool,
+    hosts: Vec<Host>,
     daemons: Vec<Daemon>,
     users: Vec<User>,
+}
+
+#[derive(Serialize)]
+struct Host {
+    name: String,
+    address: String,
+    state: &'static str,
+    daemons: Vec<String>,
+    held_bytes: u64,
+    total_bytes: u64,
 }
 
 #[derive(Serialize)]
 struct Daemon {
     name: String,
     address: String,
-    /// The failure domain of an OSD, and else the host in the address.
     host: String,
     state: &'static str,
     version: Option<String>,
@@ -58,8 +68,20 @@ pub(super) fn list(map: &ClusterMap, status: &GetStatusResponse) -> Members {
     Members {
         feature_level: map.feature_level,
         is_secured: map.access.is_secured,
+        hosts: status.hosts.iter().map(describe_host).collect(),
         daemons: list_daemons(map, status),
         users: list_users(map),
+    }
+}
+
+fn describe_host(host: &pando_proto::mon::Host) -> Host {
+    Host {
+        name: short_text(&host.name),
+        address: short_text(host.addresses.join(", ")),
+        state: host.state_word(),
+        daemons: host.daemon_names(),
+        held_bytes: host.held_bytes,
+        total_bytes: host.total_bytes,
     }
 }
 
@@ -67,11 +89,13 @@ fn list_daemons(map: &ClusterMap, status: &GetStatusResponse) -> Vec<Daemon> {
     // The status calls a mon `mon 1`.
     let versions: BTreeMap<String, _> =
         status.versions.iter().filter_map(|it| Some((it.daemon.replace(' ', "."), it.version.as_ref()?))).collect();
+    let hosts: BTreeMap<String, &str> =
+        status.hosts.iter().flat_map(|host| host.daemon_names().into_iter().map(|name| (name, &*host.name))).collect();
     let describe = |name: String, address: &str, state| {
         let version = versions.get(&name);
         Daemon {
             address: short_text(address),
-            host: short_text(address.rsplit_once(':').map_or(address, |(host, _)| host)),
+            host: short_text(hosts.get(&name).copied().unwrap_or_default()),
             state,
             version: version.map(|version| short_text(&version.number)),
             credential: version.and_then(|it| Credential::new(it.credential_expires, it.credential_due)),
@@ -79,18 +103,17 @@ fn list_daemons(map: &ClusterMap, status: &GetStatusResponse) -> Vec<Daemon> {
         }
     };
     let problems = status.health.iter().flat_map(|health| &health.problems);
+    let is_on_lost_host = |id| status.hosts.iter().any(|it| it.mons.contains(&id) && it.state() == HostState::Down);
     let mon_state = |id: u64| match id {
         _ if id == status.leader_id => "leader",
+        _ if is_on_lost_host(id) => "absent",
         _ if problems.clone().any(|problem| problem.starts_with(&format!("mon {id} at "))) => "absent",
         _ => "up",
     };
     let up_or_down = |is_up| if is_up { "up" } else { "down" };
     let mons = map.mons.iter().map(|(id, mon)| describe(format!("mon.{id}"), &mon.address, mon_state(*id)));
     let ranks = map.ranks.iter().map(|(id, rank)| describe(id.to_string(), &rank.address, up_or_down(rank.up)));
-    let osds = map.osds.iter().map(|(id, osd)| Daemon {
-        host: short_text(&osd.host),
-        ..describe(id.to_string(), &osd.address, up_or_down(osd.up))
-    });
+    let osds = map.osds.iter().map(|(id, osd)| describe(id.to_string(), &osd.address, up_or_down(osd.up)));
     mons.chain(ranks).chain(osds).collect()
 }
 

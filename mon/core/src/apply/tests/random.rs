@@ -31,6 +31,9 @@ fn any_command() -> impl Strategy<Value = Command> {
         1 => (1..3u32, 0..4u32, 1..8u64, 1..6u32).prop_map(|(pool, index, config, osd_id)| {
             Command::OverridePg(crate::OverridePg { pool, index, config, osd_id })
         }),
+        2 => (1..4u32).prop_map(|replicas| {
+            Command::SetReplicas(SetReplicas { replicas, accepts_fewer_copies: true, allows_shared_hosts: true })
+        }),
         1 => (0..3u32, 1..4u8).prop_map(|(rank, boot)| register_rank(rank, boot)),
         1 => any::<bool>().prop_map(|metadata_in_bucket| {
             let stores = Stores { version: 1, bucket: "s3://b".into(), data_in_bucket: true, ..Stores::default() };
@@ -74,9 +77,13 @@ proptest! {
         commands in prop::collection::vec(any_command(), 0..120),
         expected in 1..5u32,
         size in 1..4u32,
+        is_updated: bool,
     ) {
         let mut map = ClusterMap::default();
         step(&mut map, &create(expected.max(size), size)).unwrap();
+        if is_updated {
+            map.feature_level = crate::FEATURE_LEVEL;
+        }
         for command in commands {
             // Confirmations of the true configuration get somewhere.
             let command = match command {

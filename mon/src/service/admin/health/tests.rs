@@ -24,7 +24,33 @@ fn cluster() -> ClusterMap {
 
 fn health(map: &ClusterMap, waits: &[(Reporter, Awaited, u64)]) -> mon::Health {
     let wait = |&(reporter, awaited, seconds)| ReportedWait { reporter, awaited, age: Duration::from_secs(seconds) };
-    judge(map, &Status { waits: waits.iter().map(wait).collect(), ..Status::default() }, Vec::new())
+    judge(
+        map,
+        &Status { waits: waits.iter().map(wait).collect(), ..Status::default() },
+        &LostHosts::default(),
+        Vec::new(),
+    )
+}
+
+#[test]
+fn r59_a_lost_host_comes_first_and_no_daemon_elsewhere_is_blamed_for_the_failover() {
+    let mut map = cluster();
+    map.osds.insert(OsdId(3), Osd { host: "c".into(), address: "10.0.0.3:1".into(), ..Osd::default() });
+    map.ranks.insert(Rank(1), RankInfo { host: "c".into(), ..RankInfo::default() });
+    let problems_after = |seconds| {
+        let wait = ReportedWait {
+            reporter: CLIENT,
+            awaited: Awaited::Subtree(ROOT_SUBTREE),
+            age: Duration::from_secs(seconds),
+        };
+        let known = Status { waits: vec![wait], ..Status::default() };
+        let lost = LostHosts::among(&super::super::hosts::list(&map, &known), &known);
+        judge(&map, &known, &lost, Vec::new()).problems
+    };
+    let problems = problems_after(8);
+    assert!(problems[0].starts_with("host c (10.0.0.3) is down, with osd.3, mds.1"), "{problems:?}");
+    assert!(problems[1].ends_with("8 s for the failover from host c"), "{problems:?}");
+    assert!(problems_after(90)[1].contains("for mds.0"), "a rank that hangs is still found");
 }
 
 #[test]

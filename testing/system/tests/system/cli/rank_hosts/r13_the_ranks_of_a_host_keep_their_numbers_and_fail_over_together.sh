@@ -37,7 +37,7 @@ wait_for pando health
 kill $a
 wait $a
 ranks_are '0:null:up 1:a:down 2:a:down 4:b:up'
-(pando health || true) | grep 'the host a has mds.1, mds.2 down.*pando rank rm a'
+(pando health || true) | grep 'the host a has mds.1, mds.2 down.*start its pando-mds'
 pando rank rm a
 ranks_are '0:null:up 4:b:up'
 says 'no rank belongs to a host a' pando rank drain a
