@@ -116,7 +116,7 @@ pub enum Command {
     /// Add this machine to a cluster, as a host or as a client.
     ///
     /// The first three hosts get a mon. If the command is interrupted, repeat it. On a host that has joined before, a new
-    /// token renews the credentials, and adds a mon if the cluster has fewer than three.
+    /// token adds a mon if the cluster has fewer than three.
     Join(JoinArgs),
     /// Undo `init` or `join` on this machine. Its data stay on the disks.
     Leave(LeaveArgs),

@@ -59,7 +59,7 @@ pub enum TokenCommand {
     Ls,
     /// Cancel a token. Machines that have joined with it stay.
     Rm {
-        /// The ID that `pando token ls` shows.
+        /// The token, or the ID that `pando token ls` shows.
         id: String,
     },
     /// Answer joins until the last token has expired. The unit `pando-join` runs this.
@@ -68,8 +68,8 @@ pub enum TokenCommand {
 
 #[derive(Args, Clone, Debug)]
 pub struct CreateTokenArgs {
-    /// Make the token for a machine that only mounts, as this user. The user is added or changed as by `pando user add`,
-    /// and the machine mounts the first --path.
+    /// Make the token for a machine that only mounts, as this user. A new user is added as by `pando user add`, and an
+    /// existing one keeps its rights. The machine mounts the first --path.
     #[arg(long, value_name = "USER")]
     pub client: Option<String>,
     #[command(flatten)]

@@ -45,6 +45,11 @@ pub fn decide(
             let name = &earlier.name;
             return Err(format!("this machine has begun to join as {name}: repeat that command, or use a new token"));
         }
+        let mut certificates = earlier.welcome.certificates.values();
+        let is_revoked = certificates.any(|certified| map.access.revoked_serials.contains(&certified.serial));
+        if is_revoked || address.is_some() && !joined.contains_key(&earlier.name) {
+            return Err(format!("{} was removed after it had used this token: use a new token", earlier.name));
+        }
         return Ok(Decision::Repeat(earlier.welcome.clone()));
     }
     if token.joins.len() >= token.uses as usize {

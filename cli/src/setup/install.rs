@@ -98,7 +98,9 @@ pub fn host(machine: &Machine, keys: &PendingKeys, welcome: &Welcome, mut host: 
         .is_some_and(|text| text.lines().any(|line| files::value_of(line, "ranks").is_some()));
     let count = if has_count { Vec::new() } else { vec![("ranks", "auto".into())] };
     configure("mds.toml", Holder::Ranks, [named, count].concat())?;
-    if let Some(id) = welcome.mon {
+    if let Some(id) = welcome.mon
+        && credentials.contains_key(&Holder::Mon)
+    {
         let peers = welcome.mons.iter().map(|(id, address)| (id.to_string(), Value::from(address.as_str())));
         let with_port = |port| Value::from(SocketAddr::new(host.address, port).to_string());
         let own = vec![

@@ -123,6 +123,14 @@ impl Ledger {
         self.write(HOSTS, name, &JoinedHost { address, serials })
     }
 
+    /// Returns the serial numbers that the authority has issued for these names, also by `pando secure issue`.
+    pub fn serials_of(&self, names: &[String]) -> Result<Vec<String>> {
+        let issued = files::read(&self.dir.join("issued.txt"))?.unwrap_or_default();
+        let entries = issued.lines().filter_map(|line| line.split_once(' '));
+        let own = entries.filter(|(name, _)| names.iter().any(|wanted| wanted == name));
+        Ok(own.filter_map(|(_, rest)| rest.split(' ').next().map(str::to_owned)).collect())
+    }
+
     pub fn remove_host(&self, name: &str) -> Result<()> {
         files::remove(&self.path(HOSTS, name))
     }

@@ -40,8 +40,8 @@ pub struct HostRole {
     pub disks: Vec<PathBuf>,
     /// The number of the host's mon, if it has one.
     pub mon: Option<u64>,
-    /// The ID of the last token that the host has used; empty after `pando init`.
-    pub token: String,
+    /// The IDs of the tokens that the host has used.
+    pub tokens: Vec<String>,
 }
 
 /// The mount that this machine makes at each boot.

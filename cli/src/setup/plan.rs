@@ -45,7 +45,7 @@ pub fn new_host(
     if address.is_unspecified() {
         return Err(Failure::Usage(format!("--address: {address} is no address that other machines can reach")));
     }
-    Ok(HostRole { name, address, disks, mon: None, token: String::new() })
+    Ok(HostRole { name, address, disks, mon: None, tokens: Vec::new() })
 }
 
 /// Returns the name of this machine in the cluster.
@@ -64,7 +64,8 @@ pub fn check_same(host: &HostRole, args: &MachineArgs) -> Result<()> {
         return Ok(());
     }
     Err(Failure::Local(format!(
-        "this machine is the host {} at {} already, with the disks {}: docs/disks.md says how to add a disk",
+        "this machine is the host {} at {} already, with the disks {}: add a disk as docs/disks.md says, or begin again \
+         after `pando host rm` and `pando leave`",
         host.name,
         host.address,
         Vec::from_iter(host.disks.iter().map(|disk| text_of(disk))).join(", ")
@@ -103,6 +104,10 @@ fn check_disk(machine: &Machine, disk: &Path) -> Result<PathBuf> {
     let disk = real_path(disk)?;
     check_empty(&disk)?;
     let refuse = |cause: String| Err(Failure::Local(format!("{}: {cause}", text_of(&disk))));
+    // After a typing error, the data would fill the disk of the system.
+    if !disk.exists() {
+        return refuse("there is no such directory: mount the disk there, or create it".to_owned());
+    }
     if machine.has_systemd()
         && let Some(dir) = PROTECTED_DIRS.iter().find(|dir| disk.starts_with(dir))
     {

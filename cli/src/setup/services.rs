@@ -17,7 +17,7 @@ pub const START: Retry = Retry::every(Duration::from_millis(200)).for_time(Durat
 
 /// A process of a machine.
 pub struct Service {
-    unit: String,
+    pub unit: String,
     /// The command line that does the same as the unit.
     pub command: String,
 }
@@ -62,6 +62,12 @@ pub fn of_host(machine: &Machine, membership: &Membership, host: &HostRole) -> V
     services
 }
 
+/// Returns the instances of all OSDs of a machine, also of those that somebody has added by hand.
+pub fn osd_instances(machine: &Machine) -> Vec<String> {
+    let entries = std::fs::read_dir(machine.state("")).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.strip_prefix("osd-").map(str::to_owned)).collect()
+}
+
 pub fn of_mount(machine: &Machine, membership: &Membership, mount: &MountRole) -> Result<Service> {
     let command = format!(
         "pando mount --mons {} --credential {} -o allow_other {} {}",
@@ -95,9 +101,8 @@ pub fn run(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-fn switch(verb: &str, services: &[Service]) -> Result<()> {
+fn switch(verb: &str, units: impl IntoIterator<Item = String>) -> Result<()> {
     // The command also makes systemd read the new drop-ins.
-    let units = services.iter().map(|service| &service.unit);
     run(Command::new("systemctl").args([verb, "--quiet", "--now", "--"]).args(units)).map(drop)
 }
 
@@ -106,12 +111,12 @@ pub fn start(machine: &Machine, services: Vec<Service>) -> Result<Vec<String>> {
     if !machine.has_systemd() {
         return Ok(services.into_iter().map(|service| service.command).collect());
     }
-    switch("enable", &services).map(|()| Vec::new())
+    switch("enable", services.into_iter().map(|service| service.unit)).map(|()| Vec::new())
 }
 
-/// Stops the units of services for good.
-pub fn stop(services: &[Service]) -> Result<()> {
-    switch("disable", services)
+/// Stops units for good.
+pub fn stop(units: Vec<String>) -> Result<()> {
+    switch("disable", units)
 }
 
 /// Waits until all daemons of a host have registered.

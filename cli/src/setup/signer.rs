@@ -158,7 +158,11 @@ impl Signer {
         }
         let names = match &token.client {
             Some(grant) => vec![(Holder::Client, grant.user.clone())],
-            None => identities_of_host(&request.name, welcome.mon),
+            // A mon that has run keeps its credential. Otherwise any token could get a vote by naming that mon's host.
+            None => {
+                let new_mon = welcome.mon.filter(|id| map.mons.get(id).is_none_or(|mon| mon.raft_id == 0));
+                identities_of_host(&request.name, new_mon)
+            }
         };
         with_certificates(&self.authority, welcome, names, &request.keys)
     }

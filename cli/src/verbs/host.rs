@@ -30,7 +30,7 @@ pub async fn run(session: &Session, command: HostCommand) -> Result<()> {
         HostCommand::Undrain { host } => {
             let map = session.mon()?.get_map(Epoch(0)).await?;
             set_draining(&session.admin()?, &find(&map, &host)?, false).await?;
-            session.confirm(json!({"name": host}))
+            session.report(json!({"name": host}), format!("{host} gets its share of the data again."))
         }
         HostCommand::Rm { host, keep_credentials } => remove::run(session, &host, keep_credentials).await,
     }

@@ -56,10 +56,8 @@ pub async fn run(session: &Session, args: InitArgs) -> Result<()> {
         Some(1) => {
             lines.push("The cluster keeps only 1 copy of each file, until you run `pando pool replicas`.".to_owned())
         }
-        Some(count) => lines.push(format!(
-            "The cluster keeps {count} copies, so it stores nothing until {} more hosts have joined.",
-            count - 1
-        )),
+        Some(count) => lines
+            .push(format!("The cluster keeps {count} copies, so it needs {} more hosts before you use it.", count - 1)),
         None => lines.extend(status.and_then(|status| status.health).map(|health| health.verdict)),
     }
     if replicas.is_none() && args.replicas.is_some() {

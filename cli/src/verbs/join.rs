@@ -69,7 +69,7 @@ async fn join_as_host(
         None => plan::new_host(machine, args, || plan::address_towards(token.signer))?,
     };
     let membership = match known {
-        Some(known) if host.token == token.id() => known,
+        Some(known) if host.tokens.contains(&token.id()) => known,
         _ => {
             // OSDs and ranks listen on any free port.
             let mut listeners = vec![plan::listen(host.address, 0)?];
@@ -79,7 +79,8 @@ async fn join_as_host(
             let ports = listeners.iter().flat_map(TcpListener::local_addr).map(|address| address.port()).collect();
             let request = HostRequest { address: host.address, ports, is_member: earlier.is_some() };
             let (keys, welcome) = enroll(machine, token, host.name.clone(), Some(request)).await?;
-            let membership = install::host(machine, &keys, &welcome, HostRole { token: token.id(), ..host })?;
+            let tokens = [host.tokens.clone(), vec![token.id()]].concat();
+            let membership = install::host(machine, &keys, &welcome, HostRole { tokens, ..host })?;
             install::complete(machine, &membership)?;
             membership
         }
@@ -138,16 +139,14 @@ async fn join_as_client(
     let earlier = known.as_ref().and_then(|known| known.mount.clone());
     let membership = match (known, earlier) {
         (Some(known), Some(mount)) if mount.token == token.id() && mount.at == at => known,
-        (_, Some(mount)) if mount.at != at => {
+        (_, Some(mount)) => {
             return Err(Failure::Local(format!(
-                "this machine mounts the cluster on {} already: docs/mount.md says how to add a mount",
+                "this machine mounts the cluster on {} already: run `pando leave` first, or add a mount as docs/mount.md says",
                 text_of(&mount.at)
             )));
         }
-        (_, earlier) => {
-            if earlier.is_none() {
-                plan::check_empty(&at)?;
-            }
+        _ => {
+            plan::check_empty(&at)?;
             let (keys, welcome) = enroll(machine, token, plan::name_of(args)?, None).await?;
             let membership = install::mount(machine, &keys, &welcome, &at, token.id())?;
             install::complete(machine, &membership)?;

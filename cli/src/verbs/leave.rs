@@ -35,6 +35,7 @@ pub async fn run(session: &Session, args: LeaveArgs) -> Result<()> {
         files::set_variables(&machine.variables(), &[("PANDO_CREDENTIAL", "")])?;
         install::set_mounted_dir(&machine, "/")?;
     }
+    kept.retain(|dir| files::has_content(dir));
     if machine.has_authority() {
         kept.push(machine.authority_dir());
     }
@@ -74,13 +75,14 @@ async fn check_removed(session: &Session, machine: &Machine, membership: &Member
 /// Stops the mount first, because it may need the daemons for its last changes.
 fn stop_units(machine: &Machine, membership: &Membership) -> Result<()> {
     if let Some(mount) = &membership.mount {
-        services::stop(&[services::of_mount(machine, membership, mount)?])?;
+        services::stop(vec![services::of_mount(machine, membership, mount)?.unit])?;
     }
-    let mut units = vec![services::signer(machine)];
+    let mut units = vec![services::signer(machine).unit];
     if let Some(host) = &membership.host {
-        units.extend(services::of_host(machine, membership, host));
+        units.extend(services::of_host(machine, membership, host).into_iter().map(|service| service.unit));
+        units.extend(services::osd_instances(machine).iter().map(|instance| format!("pando-osd@{instance}")));
     }
-    services::stop(&units)
+    services::stop(units)
 }
 
 /// Removes the credentials of a host and the links to its disks. Returns the directories with its data.
@@ -99,6 +101,7 @@ fn remove_host(machine: &Machine, host: &HostRole) -> Result<Vec<PathBuf>> {
         }
         files::remove(&machine.drop_in(&services::osd_unit(index)))?;
     }
+    kept.extend(services::osd_instances(machine).iter().map(|instance| machine.state(&format!("osd-{instance}"))));
     for (_, name) in signer::identities_of_host(&host.name, host.mon) {
         files::remove(&machine.credential(&name))?;
     }

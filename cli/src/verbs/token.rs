@@ -5,7 +5,11 @@
 //!
 //! `pando token rm`. JSON: `id`.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::net::SocketAddr;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use pando_cluster_map::ClusterMap;
@@ -13,6 +17,7 @@ use pando_grammar::address::{self, MON_PORT};
 use pando_grammar::duration::HOUR;
 use pando_proto::access::Role;
 use pando_proto::ids::ROOT_SUBTREE;
+use pando_proto::rights::{Right, Squash, User};
 use pando_proto::{Epoch, Error, Reason};
 use pando_rpc::tls::{Authority, random_secret};
 use serde_json::json;
@@ -46,6 +51,7 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<()> {
         TokenCommand::Create(args) => create(session, &machine, *args).await,
         TokenCommand::Ls => ls(session, &machine),
         TokenCommand::Rm { id } => {
+            let id = id.parse().map_or(id.clone(), |token: Token| token.id());
             let ledger = Ledger::open(&machine)?;
             if !ledger.tokens(now())?.contains_key(&id) {
                 return Err(Error::new(Reason::UnknownId, "no open token has this ID: see `pando token ls`").into());
@@ -88,7 +94,7 @@ async fn grant(session: &Session, map: &ClusterMap, name: String, rights: &Right
     if map.pgs.values().all(|pg| pg.members.is_empty()) {
         return Err(Failure::Local("the cluster stores nothing yet: `pando health` says what is missing".to_owned()));
     }
-    let present = map.access.users.get(&name).filter(|user| user.role == Role::Client).map(|user| &user.rights);
+    let present = map.access.users.get(&name).map(|user| &user.rights);
     let dir = match (rights.paths.first(), present.map(|rights| Vec::from_iter(rights.keys())).as_deref()) {
         (Some(path), _) => path.to_str().map(|path| format!("/{}", path.trim_start_matches('/'))),
         (None, _) if rights.rw || rights.ro => Some("/".to_owned()),
@@ -101,8 +107,31 @@ async fn grant(session: &Session, map: &ClusterMap, name: String, rights: &Right
         let path = rights.paths.first().map_or_else(|| "its directory".to_owned(), |path| text_of(path));
         Failure::Usage(format!("the unit of a mount cannot show {path}: name a directory without a comma"))
     })?;
-    user::set_rights(session, &name, false, rights).await?;
+    match map.access.users.get(&name) {
+        None => drop(user::set_rights(session, &name, false, rights).await?),
+        Some(user) if user.role == Role::Client && has_exactly(map, user, rights) => {
+            user::describe(session, &name).await?;
+        }
+        // All machines of a user have the same rights, so these would either be more than named, or change for the others.
+        Some(_) => {
+            return Err(Failure::Usage(format!(
+                "the user {name} exists with other rights: choose another name, or leave the rights out to keep those \
+                 that `pando user ls` shows"
+            )));
+        }
+    }
     Ok(ClientGrant { user: name, dir })
+}
+
+/// True if the arguments name no rights, or exactly those of a user.
+fn has_exactly(map: &ClusterMap, user: &User, args: &RightArgs) -> bool {
+    let right = if args.rw { Right::Write } else { Right::Read };
+    let root = Path::new("/");
+    let paths = if args.paths.is_empty() { &[root.to_owned()][..] } else { &args.paths };
+    let named = BTreeMap::from_iter(paths.iter().map(|path| (root.join(path), right)));
+    let present = user.rights.iter().map(|(id, right)| (OsString::from_vec(map.path_of(*id)).into(), *right));
+    let squash = user::squash_of(args).unwrap_or(Squash::None);
+    !args.are_named() || named == BTreeMap::from_iter(present) && squash == user.squash
 }
 
 /// Makes a token, and sees to the signer. Also returns the command that starts the signer, if the user has to.
@@ -118,7 +147,12 @@ pub async fn open(machine: &Machine, mons: &[String], terms: Terms) -> Result<(T
         expires: now() + terms.valid_for.as_secs(),
         signer: SocketAddr::new(address, SIGNER_PORT),
     };
-    Ledger::open(machine)?.save_token(&OpenToken {
+    let ledger = Ledger::open(machine)?;
+    // A copy of the authority may have the tokens of another machine, at whose address this one cannot listen.
+    for (id, _) in ledger.tokens(now())?.iter().filter(|(_, other)| other.signer != token.signer) {
+        ledger.remove_token(id)?;
+    }
+    ledger.save_token(&OpenToken {
         digest: digest_of(&token.secret),
         expires: token.expires,
         uses: terms.uses,
@@ -127,6 +161,7 @@ pub async fn open(machine: &Machine, mons: &[String], terms: Terms) -> Result<(T
         mons: mons.to_vec(),
         joins: Vec::new(),
     })?;
+    drop(ledger);
     // A signer may be exiting just now, so the start is repeated until one answers.
     let reach = || async {
         let Err(error) = protocol::connect(token.signer, token.authority).await else { return Ok(Vec::new()) };
@@ -163,7 +198,7 @@ fn ls(session: &Session, machine: &Machine) -> Result<()> {
                 json!({"id": id, "expires": expires, "uses": uses, "used_by": used_by, "user": user, "path": path}),
             )?;
         }
-        let role = user.zip(path).map_or_else(|| "host".to_owned(), |(user, path)| format!("{user}, mounts {path}"));
+        let role = user.zip(path).map_or_else(|| "host".to_owned(), |(user, path)| format!("client {user} ({path})"));
         rows.push(vec![
             id,
             role,

@@ -82,7 +82,7 @@ fn find_authority(session: &Session, args: &AuthorityArgs) -> Result<Option<Auth
     Ok(args.dir.as_deref().or(found).map(Authority::open).transpose()?)
 }
 
-fn squash_of(args: &RightArgs) -> Option<Squash> {
+pub fn squash_of(args: &RightArgs) -> Option<Squash> {
     match &args.as_user {
         Some(user) => Some(Squash::All(user.clone().into())),
         None if args.root_squash => Some(Squash::Root),
@@ -209,7 +209,7 @@ async fn change(session: &Session, user: mon::User) -> Result<()> {
 }
 
 /// Prints all that a user may do now. Earlier commands may have given it more than the last one.
-async fn describe(session: &Session, name: &str) -> Result<()> {
+pub async fn describe(session: &Session, name: &str) -> Result<()> {
     match find(session, name).await? {
         Some(user) if !session.json && user.role == Role::Client => {
             let rights = rights_text(&user, &paths(session).await?);

@@ -17,6 +17,7 @@ use pando_proto::{Error, MAX_INLINE_BYTES, MAX_MESSAGE_BYTES, Reason, SubtreeId}
 use pando_rpc::{AnswerMemory, Retry};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::admin::{MAX_CROSSINGS, not_here, subtree_of};
@@ -31,7 +32,9 @@ const MAX_PLAIN_ANSWER_BYTES: usize = 32 << 10;
 /// Largest page of a listing, with its bodies.
 const MAX_PAGE_BYTES: usize = 2 << 20;
 /// The repetition of an operation that a subtree has put off, for example because the operation has split it.
-const REPETITION: Retry = Retry::every(Duration::from_millis(20)).for_time(Duration::from_secs(5));
+const REPETITION: Retry = Retry::every(Duration::from_millis(20));
+/// The time for such repetitions, for all operations of a call together.
+const REPETITION_TIME: Duration = Duration::from_secs(5);
 const MAX_OWNERS: NonZeroUsize = NonZeroUsize::new(1024).unwrap();
 
 /// The subtrees in which the base inodes of recent calls were found. Any other subtree finds the owner too, but reads all
@@ -51,6 +54,7 @@ pub(super) struct Calls<'a> {
     /// The identity of the caller, as in a session.
     identity: Option<Arc<str>>,
     memory: AnswerMemory,
+    began: Instant,
 }
 
 pub(crate) fn service(registry: &Arc<SubtreeRegistry>) -> NamespaceServiceServer<Namespace> {
@@ -69,6 +73,7 @@ impl Namespace {
             owners: Some(&self.owners),
             identity: Principal::of(request).map(|caller| caller.session_identity().into()),
             memory: AnswerMemory::of(request),
+            began: Instant::now(),
         }
     }
 }
@@ -76,7 +81,7 @@ impl Namespace {
 impl<'a> Calls<'a> {
     /// Returns the calls that the rank makes for itself.
     pub(super) fn of_rank(registry: &'a SubtreeRegistry) -> Self {
-        Self { registry, owners: None, identity: None, memory: AnswerMemory::default() }
+        Self { registry, owners: None, identity: None, memory: AnswerMemory::default(), began: Instant::now() }
     }
 
     /// Sends an operation to the actor of its subtree. The receiver gets the result.
@@ -129,6 +134,7 @@ impl<'a> Calls<'a> {
             }
         };
         REPETITION
+            .for_time(REPETITION_TIME.saturating_sub(self.began.elapsed()))
             .run(|error: &Error| error.reason == Reason::Unavailable && error.retry_after.is_some(), attempt)
             .await
     }

@@ -4,6 +4,8 @@ use pando_cluster_map::RankInfo;
 use pando_mds_core::records::Key;
 use pando_proto::ids::ROOT_SUBTREE;
 use pando_proto::mds::client_frame::Frame as Up;
+use pando_proto::mds::namespace_service_client::NamespaceServiceClient;
+use pando_proto::mds::operation::Op;
 use pando_proto::mds::operation_result::Result as Reply;
 use pando_proto::mds::server_frame::Frame as Down;
 use pando_proto::mds::{Hello, KeepAlive, OpenFlag};
@@ -268,6 +270,27 @@ fn results_of_an_evicted_session_are_not_kept() {
         }
         let left: Vec<_> = completed().into_iter().filter(|key| of_the_session.contains(key)).collect();
         assert_eq!(left, [], "R9");
+        rank.stop().await;
+    });
+}
+
+#[test]
+fn r186_a_unary_change_whose_commit_is_in_flight_is_not_repeated() {
+    run(async {
+        let world = World::default();
+        let rank = TestRank::start(&world, 1, CACHE).await;
+        rank.connect(1).await.call(mkdir("first")).await.unwrap();
+        world.records.set_gate(Gate::Closed);
+        let mut service = NamespaceServiceClient::new(rank.channel().await);
+        let Op::Mkdir(request) = mkdir("dir") else { unreachable!() };
+        let renewal = async {
+            world.records.wait_for_commits(1).await;
+            rank.change_map(|map| map.subtrees.get_mut(&ROOT_SUBTREE).unwrap().epoch.0 += 1);
+        };
+        let (answer, ()) = tokio::join!(service.mkdir(request), renewal);
+        let error = Error::from_tonic(&answer.unwrap_err());
+        assert!(error.message.contains("may or may not") && error.retry_after.is_none(), "{error}");
+        world.records.set_gate(Gate::Open);
         rank.stop().await;
     });
 }

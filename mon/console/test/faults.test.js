@@ -67,7 +67,7 @@ test("an administrator moves and pins a subtree, whose tile travels and shows th
   await tab.shows("mds.1", /one .*[\d.]+ m?s pause/);
   await click("Pin to mds.2");
   await tab.shows("mds.2", /pinned \/one/);
-  await tab.shows("Subtree", /The balancer moved it there from mds.1/);
+  await tab.shows("Subtree", /is at mds.2. It is pinned to mds.2/);
   await click("Move to mds.0");
   await tab.shows("Subtree", /is pinned to mds.2, itself or by a subtree above it/);
   await tab.screenshot("move");
@@ -87,7 +87,8 @@ test("a dead rank is named, and its tiles spread over the others", async (t) => 
   await tab.shows("mds.2", /taken over/);
   await tab.screenshot("dead-rank");
   await tab.go("Overview");
-  await tab.shows("Verdict", /Not healthy .* mds.0 \(last at .*\) is down.* Start its pando-mds/);
+  await tab.shows("Verdict", /Not healthy .* mds.0 \(last at .*\) is down: its subtrees were taken over: start its/);
+  assert.doesNotMatch(await tab.text("Verdict"), /rank rm/);
   await tab.shows("Events", /5 subtrees were taken over from mds.0/);
   await tab.shows("Last problems", /mds.0 .* is down/);
   await fires("PandoDaemonDown", 'daemon="mds.0"');
@@ -98,7 +99,7 @@ test("a hanging disk is named", async (t) => {
   t.after(() => box.kill("writer"));
   await box.run("fsfreeze --freeze disk1");
   t.after(() => box.run("fsfreeze --unfreeze disk1"));
-  await tab.shows("Verdict", /the disk of osd.1 .* completes nothing Check that disk/);
+  await tab.shows("Verdict", /the disk of osd.1 .* completes nothing: check that disk/);
   await tab.screenshot("hanging-disk");
   await tab.go("Storage");
   await tab.shows("OSDs", /osd.1 ?hanging .* none for \d+ s/);
@@ -181,7 +182,7 @@ test("a scrub shows the time that is left", async () => {
 test("a full disk is named", async (t) => {
   await box.run("fallocate --length $(($(df --output=avail disk1 | tail -1) - 20000))K disk1/other");
   t.after(() => box.run("rm disk1/other"));
-  await tab.shows("Verdict", /osd.1 is full and takes deletes only Add OSDs/);
+  await tab.shows("Verdict", /osd.1 is full and takes deletes only: add OSDs/);
   await tab.go("Storage");
   await tab.shows("OSDs", /osd.1 ?full <img\/src=1> 9\d % .* full now/);
   await tab.screenshot("full-disk");

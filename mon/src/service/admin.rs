@@ -326,7 +326,14 @@ impl AdminService for Admin {
     }
 
     async fn set_replicas(&self, request: Request<mon::SetReplicasRequest>) -> Answer<mon::SetReplicasResponse> {
-        let result = self.propose(Command::SetReplicas(request.into_inner())).await?;
+        let request = request.into_inner();
+        let map = self.read().await?;
+        if map.replicas().is_some_and(|present| request.replicas < present) {
+            // Only the leader knows the results of the scrubs.
+            let scrub = self.get_status(Request::new(mon::GetStatusRequest {})).await?.into_inner().scrub;
+            pg::check_no_damage(&map, &scrub.unwrap_or_default())?;
+        }
+        let result = self.propose(Command::SetReplicas(request)).await?;
         Ok(Response::new(mon::SetReplicasResponse { map_epoch: result.epoch.0 }))
     }
 

@@ -1,6 +1,7 @@
 //! `pando host rm`: the checks, and then the removal of a host's mons, credentials, OSDs and ranks. Each step can be
 //! repeated.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pando_cluster_map::hosts::{Host, host_at};
@@ -47,7 +48,15 @@ pub async fn run(session: &Session, name: &str, keeps_credentials: bool) -> Resu
         ))
         .into());
     }
-    let serials = if keeps_credentials { Vec::new() } else { joined.map(|it| it.serials).unwrap_or_default() };
+    let mut serials = BTreeSet::new();
+    if let Some(joined) = joined
+        && !keeps_credentials
+    {
+        // The credentials of the daemons may have been renewed by hand.
+        let mons = host.mons.iter().map(|id| format!("mon.{id}"));
+        let daemons = Vec::from_iter(mons.chain([format!("osd.{name}"), format!("mds.{name}")]));
+        serials.extend(Ledger::open(&machine)?.serials_of(&daemons)?.into_iter().chain(joined.serials));
+    }
     check(&map, name, &host, !serials.is_empty())?;
 
     for id in &host.mons {
@@ -72,7 +81,8 @@ pub async fn run(session: &Session, name: &str, keeps_credentials: bool) -> Resu
         machine.update_mons(others)?;
     }
     let text = format!("{name} is removed. If that machine still works, run `pando leave` there.");
-    let notes = admin.status().await.ok().and_then(|status| status.health).map(|health| health.notes);
+    let notes =
+        admin.status().await.ok().and_then(|status| status.health).map(|it| [vec![it.verdict], it.notes].concat());
     session.report(json!({"name": name}), [vec![text], notes.unwrap_or_default()].concat().join("\n"))
 }
 

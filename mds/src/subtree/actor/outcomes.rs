@@ -149,6 +149,8 @@ impl Subtree {
     /// Answers everything that waits, because the actor ends.
     pub(in crate::subtree) fn refuse_all(&mut self, error: &Error) {
         let moved = redirect(&self.view.map, self.own.subtree, self.deps.rank);
+        // R186: a unary call with such an error is repeated. Only a frozen subtree knows that no job has had an effect.
+        let hides_outcome = moved.is_none() && error.retry_after.is_some() && !self.freezer.is_frozen();
         let reason = moved.unwrap_or_else(|| error_result(&self.view.with_origin(error.clone())));
         // Only changes of a batch that the pool refused get the error ENOSPC (I9). All others are to be repeated.
         let retry = match error.reason {
@@ -164,6 +166,9 @@ impl Subtree {
         for job in jobs {
             if let Some(trace) = job.trace(&retry) {
                 self.replies.add_trace(trace, None);
+            }
+            if hides_outcome && matches!(job.to, ReplyTo::Unary(_)) {
+                continue;
             }
             refuse(job.to, job.client, job.request, retry.clone(), &mut self.dedup);
         }

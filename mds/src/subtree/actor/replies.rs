@@ -240,6 +240,8 @@ impl Replies {
 
     /// Refuses all replies that wait, because the actor ends. Changes of the batches `refused` get `reason`, all others
     /// `retry`: a request whose objects are being truncated is durable, and its repetition is answered from `q/`.
+    ///
+    /// A unary change has no such record, so it must not be repeated. It gets no reply, which says that its outcome is unknown.
     pub fn refuse_all(
         &mut self,
         refused: &BTreeSet<BatchId>,
@@ -249,14 +251,17 @@ impl Replies {
     ) {
         let waiting = self.by_batch.values_mut().chain(self.by_truncate.values_mut()).flatten();
         self.ready_traces.extend(waiting.filter_map(|reply| reply.trace.take()));
-        for (batch, replies) in std::mem::take(&mut self.by_batch) {
+        let of_batches = std::mem::take(&mut self.by_batch).into_iter();
+        let of_batches = of_batches.map(|(batch, replies)| (refused.contains(&batch), replies));
+        let of_truncates = std::mem::take(&mut self.by_truncate).into_values().map(|replies| (false, replies));
+        for (is_refused, replies) in of_batches.chain(of_truncates) {
             for reply in replies {
-                let result = if reply.is_change && refused.contains(&batch) { reason } else { retry };
-                refuse(reply.to, reply.client, reply.request, result.clone(), dedup);
+                if reply.is_change && is_refused {
+                    refuse(reply.to, reply.client, reply.request, reason.clone(), dedup);
+                } else if !reply.is_change || !matches!(reply.to, ReplyTo::Unary(_)) {
+                    refuse(reply.to, reply.client, reply.request, retry.clone(), dedup);
+                }
             }
-        }
-        for reply in std::mem::take(&mut self.by_truncate).into_values().flatten() {
-            refuse(reply.to, reply.client, reply.request, retry.clone(), dedup);
         }
         self.waiting_bytes = 0;
     }

@@ -38,3 +38,24 @@ pub(super) fn check_override(map: &ClusterMap, request: mon::OverridePlacementGr
     );
     Err(Error::new(Reason::InvalidRequest, message))
 }
+
+/// Refuses to give up copies while damage is known, because one of them may have the only good version of a page (R184).
+pub(super) fn check_no_damage(map: &ClusterMap, scrub: &mon::ScrubReport) -> Result<(), Error> {
+    if scrub.damage_count == 0 && !map.has_unchecked_loss() {
+        return Ok(());
+    }
+    Err(Error::new(Reason::InUse, "some data are damaged, so no copy may go: first do what `pando status` says"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn r184_known_damage_keeps_all_copies() {
+        let map = ClusterMap::default();
+        assert!(check_no_damage(&map, &mon::ScrubReport::default()).is_ok());
+        let damaged = mon::ScrubReport { damage_count: 1, ..mon::ScrubReport::default() };
+        assert_eq!(check_no_damage(&map, &damaged).unwrap_err().reason, Reason::InUse);
+    }
+}

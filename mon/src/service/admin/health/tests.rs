@@ -88,7 +88,8 @@ fn r59_a_wait_for_a_full_copy_does_not_blame_its_primary() {
     let waits = vec![ReportedWait { reporter: CLIENT, awaited: Awaited::Pg(PG), age: Duration::from_secs(9) }];
     let disk = |writable_bytes| mon::DiskUsage { total_bytes: 100, writable_bytes, ..Default::default() };
     let disks = [(OsdId(1), disk(50)), (OsdId(2), disk(0))].into();
-    let verdict = judge(&cluster(), &Status { waits, disks, ..Status::default() }, Vec::new()).verdict;
+    let verdict =
+        judge(&cluster(), &Status { waits, disks, ..Status::default() }, &LostHosts::default(), Vec::new()).verdict;
     assert!(verdict.contains("for osd.2") && verdict.contains("disk is full"), "{verdict}");
 }
 

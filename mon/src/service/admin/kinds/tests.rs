@@ -61,7 +61,7 @@ fn r143_full_ssds_beside_empty_hard_disks_leave_no_room() {
     let full = reports(&map, 0);
     let pools = [1, 2].map(|pool| space::of_pool(&map, &full.disks, &PoolOutlook { pool, ..PoolOutlook::default() }));
     assert_eq!(pools.map(|pool| [pool.used_bytes() / GIB, pool.writable_bytes() / GIB]), [[200, 0], [20, 90]]);
-    let warning = &osd_warnings::of_osds(&map, &full)[0];
+    let warning = &osd_warnings::of_osds(&map, &full, &Default::default())[0];
     assert!(warning.contains("metadata pool") && warning.contains("inline limit"), "{warning}");
 }
 
@@ -81,7 +81,10 @@ fn r143_the_status_names_the_kind_of_disk_that_is_missing() {
     assert!(advice(&cluster(&MIXED[1..]))[0].contains("(osd.2): start an OSD that holds metadata on a,"));
     let mut degraded = cluster(&MIXED);
     degraded.apply(&Command::OsdDown(pando_cluster_map::DaemonState { id: 4, incarnation: 1 })).unwrap();
-    assert!(osd_warnings::of_osds(&degraded, &Status::default())[0].ends_with("a new OSD that holds data on b"));
+    assert!(
+        osd_warnings::of_osds(&degraded, &Status::default(), &Default::default())[0]
+            .ends_with("a new OSD that holds data on b")
+    );
     let crowded = cluster(&[("a", Metadata), ("b", Metadata), ("a", Data), ("a", Data)]);
     assert!(osd_warnings::of_hosts(&crowded)[0].ends_with("start an OSD that holds data on another host"));
 }

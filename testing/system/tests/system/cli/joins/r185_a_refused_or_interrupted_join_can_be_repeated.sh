@@ -8,11 +8,12 @@ refused() {
   says "$@"
   [ "$(state m1/etc m[2-9]/ && on 1 --json host ls | jq -c '[.name, .mons]')" = "$before" ]
 }
-mkdir -p m{1,2,3} used
+mkdir used
 touch used/file
 says 'used has data' on 1 init --disk used --name host1 --address "$net.1"
 says 'overlap' on 1 init --disk m1/a --disk m1/a/ --name host1 --address "$net.1"
-[ "$(ls m1)" = '' ]
+says 'no such directory' on 1 init --disk m1/typo --name host1 --address "$net.1"
+[ "$(ls m1)" = a ]
 # The configuration of the ranks cannot be written, so the command stops halfway.
 mkdir -p m1/etc/pando/mds.toml
 says mds.toml init --replicas 1
@@ -55,12 +56,18 @@ fold -w 40 <<<"$token" | try_join 2 - | cmp - m2.json
 refused 'is the host host2 .* already' on 2 join "$token" --disk m2/b
 refused 'belongs to the cluster' on 2 init --disk m2/b
 wait_for on 2 health
+# A further token gives no certificate of a mon that has run.
+cp m2/etc/pando/mon.2.pem before.pem
+try_join 2 "$(new_token)"
+cmp m2/etc/pando/mon.2.pem before.pem
 
 # A machine that never repeats its join leaves only a mon's entry, which goes with the host.
 mkdir -p m3/etc/pando/mds.toml
-says mds.toml try_join 3 "$(new_token)"
+last=$(new_token)
+says mds.toml try_join 3 "$last"
 reports 1 'mon 3 .* has not joined'
 on 1 host rm host3
+refused 'host3 was removed' try_join 3 "$last"
 wait_for on 1 health
 
 # No process keeps the key of the authority.

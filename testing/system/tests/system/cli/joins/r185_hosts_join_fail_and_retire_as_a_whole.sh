@@ -24,6 +24,8 @@ wait_for mountpoint -q mnt
 echo hello >mnt/greeting
 [ "$(on 1 cat '/the builds/greeting')" = hello ]
 says 'ci has no right' on 9 ls /sample
+says 'ci exists with other rights' on 1 token create --client ci --path '/the builds' --ro
+on 1 token create --client ci --path 'the builds/' --rw
 on 1 session ls | grep -E '127\.0\.0\.1 +ci: mount of'
 # shellcheck source=/dev/null
 (. m9/etc/default/pando && [ "$PANDO_MOUNT_OPTIONS" = 'subdir=the builds' ] && [ "$PANDO_MONS" = "$net.1:7100,$net.2:7100,$net.3:7100" ])
@@ -44,11 +46,14 @@ wait_for on 1 health
 writer=$!
 add_host 4
 jq -e '.mon == null' m4.json
+on 1 secure issue osd.host3
+mv m1/etc/pando/authority/osd.host3.pem m3/etc/pando/
 on 1 host drain host3
 has_state 3 drained
 says 'cannot revoke' on 2 --credential m1/etc/pando/authority/admin.root.pem host rm host3
 on 1 host rm host3 | grep 'one of its two mons fails.* on host4'
 says revoked on 3 status
+says revoked on 3 --credential m3/etc/pando/osd.host3.pem status
 on 3 leave | grep -F "$PWD/m3/a"
 [ "$(find m3/etc -name '*.pem')" = '' ]
 on 4 --json join "$(new_token)" | jq '.start |= map(select(contains("daemon mon")))' >mon.json
@@ -65,5 +70,8 @@ switch_off 1
 cp -rp m1/etc/pando/authority m2/etc/pando/
 wait_for has_state 1 down 2
 on 2 host rm host1
+on 2 --json token create >token.json
+start 2 token.json
+wait_for signer_listens 2
 has_sample 2
 on 2 fsck
