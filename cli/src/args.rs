@@ -118,9 +118,11 @@ pub enum Command {
     /// The first three hosts get a mon. If the command is interrupted, repeat it. On a host that has joined before, a new
     /// token adds a mon if the cluster has fewer than three.
     Join(JoinArgs),
-    /// Undo `init` or `join` on this machine. Its data stay on the disks.
+    /// Undo `init` or `join` on this machine.
+    ///
+    /// Stops the units and deletes the credentials. The data stay on the disks.
     Leave(LeaveArgs),
-    /// Create, list and cancel the tokens with which machines join.
+    /// Manage the tokens with which machines join.
     ///
     /// These commands run on the host that has the cluster's authority.
     #[command(subcommand)]
@@ -266,7 +268,7 @@ pub enum Command {
     /// Manage OSDs (storage servers).
     #[command(subcommand)]
     Osd(OsdCommand),
-    /// Change the number of copies, grow a pool, or migrate it to another store.
+    /// Change the number of copies, or grow or migrate a pool.
     #[command(subcommand)]
     Pool(PoolCommand),
     /// List and recover placement groups.

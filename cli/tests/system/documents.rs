@@ -61,7 +61,11 @@ fn each_grpcurl_line_names_a_method_and_its_fields() {
     let known = Known::new();
     let mut seen = 0;
     for line in pages().iter().flat_map(|(_, text)| text.lines()) {
-        let Some((_, call)) = line.split_once("grpcurl ") else { continue };
+        let Some((before, call)) = line.split_once("grpcurl ") else { continue };
+        let is_command = before.is_empty() || before.ends_with('`') || before.ends_with("$ ");
+        if !is_command {
+            continue;
+        }
         let Some(method) = call.split([' ', '`']).find(|word| word.contains('/') && word.starts_with("pando.")) else {
             assert!(call.ends_with(" list") || call.contains(" describe "), "{line}");
             continue;

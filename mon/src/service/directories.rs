@@ -80,14 +80,15 @@ impl Directories {
     }
 
     /// Runs a task in a session of its own, which carries the name of the caller.
-    async fn run<R: std::fmt::Debug + Send, T: Send + 'static, F>(
+    async fn run<R, T, F>(
         &self,
         access: Access,
         request: Request<R>,
         task: impl FnOnce(Client, R) -> F + Send + 'static,
     ) -> Answer<T>
     where
-        R: 'static,
+        R: std::fmt::Debug + Send + 'static,
+        T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send,
     {
         let map = self.mon.read().await.map_err(|error| self.mon.to_status(error))?;

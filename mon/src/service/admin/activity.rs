@@ -31,7 +31,7 @@ pub(super) fn summarize(
     let health = status.health.unwrap_or_default();
     let warnings = status.warnings.iter().filter(|warning| !health.problems.contains(warning));
     let floods = ranks.iter().filter_map(|rank| clients::describe_flood(&map, &observer.recent, rank));
-    let data_pool = map.pools.get(&map.data_pool()).filter(|_| !map.stores.data_in_bucket);
+    let data_pool = if map.stores.data_in_bucket { None } else { map.pools.get(&map.data_pool()) };
     mon::GetActivityResponse {
         at_millis: leader.wall_millis(),
         cluster_id: hex_id(&map.cluster_id),

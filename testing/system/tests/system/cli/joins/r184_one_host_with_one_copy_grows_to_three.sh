@@ -17,7 +17,7 @@ on 1 fsck
 on 1 scrub start --wait
 
 # The other hosts have everything, and a write needs two of them.
-says 'would take no writes\|no writes' on 1 osd ok-to-stop 2 3
+(on 1 osd ok-to-stop 2 3 || true) | grep '48 placement groups would take no writes'
 cp -rp m1/etc/pando/authority m2/etc/pando/
 switch_off 1
 wait_for has_state 1 down 2
