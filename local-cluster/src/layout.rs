@@ -210,7 +210,14 @@ impl Layout {
             return differ("osds", self.osds.to_string(), options.osds.to_string());
         }
         if self.replicas != options.replicas {
-            return differ("replicas", self.replicas.to_string(), options.replicas.to_string());
+            let text = format!(
+                "the cluster in {0} was created with {1} replicas, not {2}: use --replicas {1}, and `pando pool replicas` \
+                 to change the number",
+                dir.display(),
+                self.replicas,
+                options.replicas
+            );
+            return Err(Error::new(Reason::InvalidRequest, text));
         }
         if self.engine != options.engine.to_string() {
             return differ("engine", self.engine.clone(), options.engine.to_string());

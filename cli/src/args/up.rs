@@ -41,7 +41,8 @@ pub struct UpArgs {
     #[arg(long, visible_alias = "ranks", value_name = "auto|N")]
     #[arg(default_value = "auto", default_value_if("demo", "true", "3"))]
     pub mds: RankCount,
-    /// Number of replicas on the OSDs' disks, 1 to 3 [default: one per OSD, at most 3].
+    /// Number of replicas with which the cluster is created, 1 to 3. `pando pool replicas` changes it later [default: one
+    /// per OSD, at most 3].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3))]
     pub replicas: Option<u32>,
     /// Where to store metadata and small files: `osds`, postgres://USER@HOST/DATABASE or s3://BUCKET/PREFIX

@@ -13,7 +13,7 @@ use crate::failure::{Failure, Result};
 use crate::session::Session;
 
 /// The wait for daemons that were just started.
-pub const START: Retry = Retry::every(Duration::from_millis(200)).for_time(Duration::from_secs(180));
+pub const START: Retry = Retry::every(Duration::from_millis(500)).for_time(Duration::from_secs(180));
 
 /// A process of a machine.
 pub struct Service {

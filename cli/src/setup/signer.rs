@@ -26,6 +26,8 @@ use crate::session::Session;
 
 /// The user as which commands on the other hosts look at the cluster.
 pub const VIEWER: &str = "pando-hosts";
+/// The time for a call to the mons, who may be electing a leader.
+const MON_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_CONNECTIONS: usize = 256;
 /// The ports of a joining host that the signer tries.
 const MAX_PORTS: usize = 4;
@@ -104,7 +106,8 @@ impl Signer {
             return Ok(Answer::Refused(text.to_owned()));
         };
         let session = Session::of_root(token.mons.clone(), Some(self.machine.admin_credential()));
-        let map = session.mon()?.get_map(Epoch(0)).await?;
+        let mons = session.mon()?.with_limit(MON_TIMEOUT);
+        let map = mons.get_map(Epoch(0)).await?;
         let decision = match admission::decide(&token, request, &map, &ledger.hosts()?, arrived) {
             Ok(decision) => decision,
             Err(cause) => return Ok(Answer::Refused(cause)),
@@ -128,12 +131,12 @@ impl Signer {
         };
         // These steps can be repeated, so they follow the entry in the ledger.
         if request.host.is_some() {
-            let admin = session.admin()?;
+            let admin = mons.admin();
             admin.add_user(mon::User { is_viewer: true, ..mon::User::client(VIEWER) }).await?;
             if let Some(id) = welcome.mon {
                 admin.add_mon(id, &welcome.mons[&id]).await?;
             }
-            let map = session.mon()?.get_map(Epoch(0)).await?;
+            let map = mons.get_map(Epoch(0)).await?;
             self.machine.update_mons(map.mons.values().map(|mon| mon.address.clone()).collect())?;
         }
         Ok(Answer::Admitted(welcome))

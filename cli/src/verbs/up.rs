@@ -198,7 +198,8 @@ async fn announce(
 ) -> Result<()> {
     let mons = cluster.mon_addresses().join(",");
     let mds = mds(cluster);
-    let copies = match args.replicas() {
+    // `pando pool replicas` may have changed the number since the first start.
+    let copies = match cluster.admin().get_map(pando_proto::Epoch(0)).await?.replicas().unwrap_or(1) {
         1 => "1 copy".to_owned(),
         more => format!("{more} copies"),
     };

@@ -1,7 +1,7 @@
 //! Hosts: the daemons of the map, grouped by the machines that run them.
 //!
-//! OSDs name their host, and so do the ranks of `--ranks`. A mon or a single rank belongs to the host that has its
-//! address. If there is none, or several share that address, the address is the name of its host.
+//! OSDs name their host, and so do the ranks of `--ranks`. A mon belongs to the only host that has its address, and so does
+//! a rank unless an OSD has the same name for its host. Any other daemon without a name is on a host named by its address.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +58,11 @@ impl ClusterMap {
         }
         let (named, unnamed): (Vec<_>, Vec<_>) = self.ranks.iter().partition(|(_, rank)| !rank.host.is_empty());
         for (id, rank) in named.into_iter().chain(unnamed) {
-            host_of(&mut hosts, &rank.host, &rank.address).ranks.push(*id);
+            // The OSDs and the ranks of a machine may be configured with different names.
+            let is_beside_osds =
+                host_at(&hosts, machine_of(&rank.address)).is_some_and(|at| !hosts[at].osds.is_empty());
+            let name = if is_beside_osds && !hosts.contains_key(&rank.host) { "" } else { &rank.host };
+            host_of(&mut hosts, name, &rank.address).ranks.push(*id);
         }
         for (id, mon) in &self.mons {
             host_of(&mut hosts, "", &mon.address).mons.push(*id);
@@ -86,7 +90,10 @@ mod tests {
         let mon = |address: &str| Mon { address: address.into(), raft_id: 1 };
         let map = ClusterMap {
             osds: (1..).map(OsdId).zip([osd("a", "[::1]:1"), osd("b", "x:1"), osd("c", "x:2")]).collect(),
-            ranks: (0..).map(Rank).zip([rank("", "y:1"), rank("d", "y:2"), rank("a", "")]).collect(),
+            ranks: (0..)
+                .map(Rank)
+                .zip([rank("", "y:1"), rank("d", "y:2"), rank("a", ""), rank("e", "[::1]:2")])
+                .collect(),
             mons: (1..).zip([mon("[::1]:7100"), mon("x:7100")]).collect(),
             ..ClusterMap::default()
         };
@@ -94,7 +101,7 @@ mod tests {
         let counts = hosts.iter().map(|(name, it)| (name.as_str(), [it.mons.len(), it.osds.len(), it.ranks.len()]));
         assert_eq!(
             Vec::from_iter(counts),
-            [("a", [1, 1, 1]), ("b", [0, 1, 0]), ("c", [0, 1, 0]), ("d", [0, 0, 2]), ("x", [1, 0, 0])]
+            [("a", [1, 1, 2]), ("b", [0, 1, 0]), ("c", [0, 1, 0]), ("d", [0, 0, 2]), ("x", [1, 0, 0])]
         );
         assert_eq!([host_at(&hosts, "::1"), host_at(&hosts, "x")], [Some("a"), None]);
     }

@@ -52,7 +52,7 @@ impl ObjectCopy {
         (is_whole && copies.iter().all(agrees)).then(|| Self {
             object,
             header,
-            pieces: pages.into_iter().collect(),
+            pieces: join_adjacent(pages),
             lost_pages: Vec::new(),
         })
     }
@@ -68,6 +68,13 @@ impl ObjectCopy {
         });
         pages.filter(|(_, page)| page.iter().any(|byte| *byte != 0))
     }
+}
+
+/// Joins pages that follow each other, so that an engine stores them as one extent.
+fn join_adjacent(pages: BTreeMap<u64, Bytes>) -> Vec<(u64, Bytes)> {
+    let pages = Vec::from_iter(pages);
+    let runs = pages.chunk_by(|(offset, page), (next, _)| offset + page.len() as u64 == *next);
+    runs.map(|run| (run[0].0, run.iter().flat_map(|(_, page)| page).copied().collect())).collect()
 }
 
 #[cfg(test)]
@@ -91,7 +98,9 @@ mod tests {
     #[test]
     fn r183_copies_are_combined_only_if_they_agree_and_have_all_pages() {
         let combine = |one, other| ObjectCopy::combine(&[&copy(one), &copy(other)]);
-        assert_eq!(combine("?b?d", "a?.d"), Some(copy("ab.d")));
+        let whole = combine("?b?d", "a?.d").unwrap();
+        assert!(whole.lost_pages.is_empty() && whole.pages_with_data().eq(copy("ab.d").pages_with_data()));
+        assert_eq!(whole.pieces.len(), 2, "adjacent pages are one piece");
         for (one, other) in [("?b?", "a??"), ("?bc", "a?x"), ("?bc", "a?."), ("?b", "a?.")] {
             assert_eq!(combine(one, other), None, "{one} and {other}");
         }

@@ -103,11 +103,7 @@ pub(super) fn missing(map: &ClusterMap) -> Option<String> {
     let osds = map.osds.values().filter(|osd| PoolKind::ON_DISKS.iter().any(|kind| osd.takes(*kind)));
     let count = BTreeSet::from_iter(osds.map(|osd| &osd.host)).len();
     (1..replicas).contains(&count).then(|| {
-        format!(
-            "{replicas} copies need {replicas} hosts, and the cluster has {count}: add {} more, or keep fewer copies \
-             with `pando pool replicas {count}`",
-            replicas - count
-        )
+        format!("{replicas} copies need {replicas} hosts, and the cluster has {count}: add {} more", replicas - count)
     })
 }
 

@@ -42,7 +42,7 @@ pub(super) fn of_pgs(map: &ClusterMap, damage: &[Damage]) -> Vec<String> {
         }
         let cure = hosts::missing(map).map_or_else(
             || ", placement groups get their members when all are".to_owned(),
-            |missing| format!("; {missing}"),
+            |missing| format!("; {missing}, or keep fewer copies with `pando pool replicas`"),
         );
         return vec![format!("no data can be stored yet: {up} of {expected} OSDs are up{cure}")];
     }

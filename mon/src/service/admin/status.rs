@@ -193,7 +193,8 @@ fn warnings(map: &ClusterMap, known: &Status, lost: &LostHosts, large_trashes: O
         } else if map.pgs.values().any(|pg| !pg.joining.is_empty()) {
             "they have been copied".to_owned()
         } else {
-            format!("{further} are started")
+            let missing = hosts::missing(map).map(|missing| format!("; {missing}"));
+            format!("{further} are started{}", missing.unwrap_or_default())
         };
         warnings.push(format!("{degraded} placement groups have fewer copies than wanted until {end}"));
     }

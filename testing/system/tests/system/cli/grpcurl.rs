@@ -11,7 +11,7 @@ fn follow_the_manual(flags: &str) {
 }
 
 #[test]
-fn r186_each_task_is_one_call_to_any_mon() {
+fn r186_each_task_is_one_call() {
     follow_the_manual("");
 }
 

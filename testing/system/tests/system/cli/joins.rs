@@ -9,7 +9,9 @@ fn run_with_hosts(script: &str) {
 #[test]
 #[ignore = "slow: .ci/run runs it"]
 fn r185_hosts_join_fail_and_retire_as_a_whole() {
-    run_with_hosts(include_str!("joins/r185_hosts_join_fail_and_retire_as_a_whole.sh"));
+    if pando_test_support::has_program("grpcurl") {
+        run_with_hosts(include_str!("joins/r185_hosts_join_fail_and_retire_as_a_whole.sh"));
+    }
 }
 
 #[test]

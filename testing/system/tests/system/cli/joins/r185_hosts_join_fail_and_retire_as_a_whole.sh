@@ -30,6 +30,12 @@ on 1 session ls | grep -E '127\.0\.0\.1 +ci: mount of'
 # shellcheck source=/dev/null
 (. m9/etc/default/pando && [ "$PANDO_MOUNT_OPTIONS" = 'subdir=the builds' ] && [ "$PANDO_MONS" = "$net.1:7100,$net.2:7100,$net.3:7100" ])
 
+# A mon that does not lead takes the tasks of grpcurl too.
+admin=m1/etc/pando/authority/admin.root.pem
+[ "$(on 1 --json status | jq .leader)" = 3 ] && follower=2 || follower=3
+grpcurl -cacert $admin -cert $admin -key $admin -authority pando.internal -d '{"path":"/sample","bytes":"1G"}' \
+  "$net.$follower:7100" pando.mon.v1.DirectoryService/SetQuota | jq -e '.quotas[0].maxBytes == "1073741824"'
+
 says 'need 3 other running hosts, and there are 2' on 1 host drain host3
 says 'host3 is in use' on 1 host rm host3
 says 'still has the host host3' on 3 leave
@@ -50,7 +56,7 @@ on 1 secure issue osd.host3
 mv m1/etc/pando/authority/osd.host3.pem m3/etc/pando/
 on 1 host drain host3
 has_state 3 drained
-says 'cannot revoke' on 2 --credential m1/etc/pando/authority/admin.root.pem host rm host3
+says 'cannot revoke' on 2 --credential $admin host rm host3
 on 1 host rm host3 | grep 'one of its two mons fails.* on host4'
 says revoked on 3 status
 says revoked on 3 --credential m3/etc/pando/osd.host3.pem status
@@ -69,7 +75,7 @@ says 'copy .*authority to another host' on 1 host rm host1 --keep-credentials
 switch_off 1
 cp -rp m1/etc/pando/authority m2/etc/pando/
 wait_for has_state 1 down 2
-on 2 host rm host1
+on 2 host rm host1 | grep '3 copies need 3 hosts, and the cluster has 2: add 1 more'
 on 2 --json token create >token.json
 start 2 token.json
 wait_for signer_listens 2
