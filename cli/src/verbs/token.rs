@@ -34,7 +34,7 @@ use crate::setup::protocol::{self, SIGNER_PORT};
 use crate::setup::token::{Token, digest_of};
 use crate::setup::{now, plan, services, signer, time_text};
 
-/// What a new token allows.
+/// The uses, lifetime and rights of a new token.
 #[derive(SmartDefault)]
 pub struct Terms {
     #[default(1)]

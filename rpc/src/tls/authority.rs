@@ -39,7 +39,7 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// The certificate of the authority, in PEM format.
     certificate: String,
-    /// The same key and certificate, for handshakes.
+    /// The key and the certificate in the form that handshakes need.
     certified: Arc<CertifiedKey>,
 }
 
