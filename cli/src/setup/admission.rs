@@ -57,7 +57,8 @@ pub fn decide(
         return Err(format!("this token was used by {name}: run `pando token create` on the first host for a new one"));
     }
     if request.now.abs_diff(now) > MAX_CLOCK_DIFFERENCE {
-        let (own, other) = (time_text(request.now), time_text(now));
+        let own = time_text(request.now);
+        let other = time_text(now);
         return Err(format!(
             "this machine's clock says {own}, and that of the first host {other}: set both, best by NTP"
         ));

@@ -36,7 +36,8 @@ pub fn new_host(
     for disk in &args.disks {
         let disk = check_disk(machine, disk)?;
         if let Some(other) = disks.iter().find(|other| other.starts_with(&disk) || disk.starts_with(other)) {
-            let (disk, other) = (text_of(&disk), text_of(other));
+            let disk = text_of(&disk);
+            let other = text_of(other);
             return Err(Failure::Usage(format!("the disks {other} and {disk} overlap: name each disk once")));
         }
         disks.push(disk);

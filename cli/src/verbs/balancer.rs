@@ -75,7 +75,9 @@ pub fn lines(decision: &mon::Decision) -> Vec<String> {
         lines.push(format!("    {rank}: {busy} busy, {ops:.0} operations/s, {subtrees} {noun}"));
     }
     for planned in &decision.moves {
-        let (subtree, from, to) = (path_of(decision, planned.subtree), Rank(planned.from), Rank(planned.to));
+        let subtree = path_of(decision, planned.subtree);
+        let from = Rank(planned.from);
+        let to = Rank(planned.to);
         lines.push(format!("    move {subtree} from {from} to {to}: {}", planned.reason));
     }
     lines.extend(decision.deals.iter().flat_map(|deal| deal_lines(decision, deal)));

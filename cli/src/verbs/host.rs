@@ -119,7 +119,8 @@ fn check_others_can_take_over(map: &ClusterMap, name: &str, host: &Host) -> Resu
 }
 
 async fn drain(session: &Session, name: &str, waits: bool, is_forced: bool) -> Result<()> {
-    let (mons, admin) = (session.mon()?, session.admin()?);
+    let mons = session.mon()?;
+    let admin = session.admin()?;
     let listed = async || list(&admin).await?.into_iter().find(|host| host.name == name).ok_or_else(|| unknown(name));
     let lost = || {
         let text = format!("{name} is down, so nothing can be copied from it: start it, or run `pando host rm {name}`");

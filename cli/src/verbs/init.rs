@@ -101,7 +101,8 @@ fn create_cluster(machine: &Machine, args: &InitArgs, replicas: u32) -> Result<M
 
 /// Creates the data directory of the first mon, unless an interrupted command has.
 fn bootstrap(machine: &Machine, host: &HostRole, replicas: u32) -> Result<()> {
-    let (draft, dir) = (machine.state("mon.new"), machine.state("mon"));
+    let draft = machine.state("mon.new");
+    let dir = machine.state("mon");
     if files::has_content(&dir) {
         return Ok(());
     }

@@ -193,7 +193,8 @@ fn ls(session: &Session, machine: &Machine) -> Result<()> {
         let used_by = Vec::from_iter(token.joins.iter().map(|join| join.name.as_str()));
         let (user, path) = token.client.as_ref().map(|grant| (&grant.user, &grant.dir)).unzip();
         if session.json {
-            let (expires, uses) = (token.expires, token.uses);
+            let expires = token.expires;
+            let uses = token.uses;
             output::object(
                 json!({"id": id, "expires": expires, "uses": uses, "used_by": used_by, "user": user, "path": path}),
             )?;

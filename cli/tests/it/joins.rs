@@ -53,7 +53,8 @@ fn r185_a_wrong_clock_an_old_program_or_another_role_is_refused() {
 fn r185_no_order_of_joins_gives_two_machines_one_name_address_or_mon() {
     let mut repeats = 0;
     for seed in 0..200 {
-        let (mut map, mut joined) = (ClusterMap::default(), BTreeMap::new());
+        let mut map = ClusterMap::default();
+        let mut joined = BTreeMap::new();
         let mut tokens = [token(1), token(2), token(5)];
         let mut mons = BTreeMap::new();
         for step in 0..40 {

@@ -26,7 +26,8 @@ fn refused(text: String) -> Error {
 
 pub async fn run(session: &Session, name: &str, keeps_credentials: bool) -> Result<()> {
     let machine = Machine::current();
-    let (mons, admin) = (session.mon()?, session.admin()?);
+    let mons = session.mon()?;
+    let admin = session.admin()?;
     let map = mons.get_map(Epoch(0)).await?;
     // The authority on this machine may be that of another cluster.
     let has_own_authority = machine.has_authority() && session.credential == Some(machine.admin_credential());
